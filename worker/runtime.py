@@ -27,6 +27,7 @@ from swarmpy.daemon.publish_drivers import AUTO, NFTABLES
 from swarmpy.daemon.publish_drivers import RECORD as PUBLISHING_RECORD
 from swarmpy.digest import hex_digest
 from swarmpy.errors import SwarmError
+from swarmpy.event_bus import EventBus
 from swarmpy.files import write_atomic
 from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.node import RESOURCE_PREFIX, Capability, NodeDescription
@@ -36,7 +37,6 @@ from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.containerd.instance import read_containerd_instance
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.dataplane.task_dns_client import TaskDnsClient
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.cgroups import find_cgroup_mounts, find_hierarchies
 from swarmpy.worker.executor.directories import TaskDirectories

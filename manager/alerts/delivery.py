@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.messages import WebhookMessage, alert_message
@@ -54,17 +55,18 @@ class AlertSender:
     async def run(self) -> None:
         """Deliver until cancelled, with exponential backoff after failures."""
         step = self._send_heartbeat if self._receiver.kind is ReceiverKind.HEARTBEAT else self._send_next_message
-        delay_s = FIRST_RETRY_S
+        failures = 0
         while True:
             try:
                 await step()
-                delay_s = FIRST_RETRY_S
+                failures = 0
             except WebhookDeliveryError as error:
                 if error.reason != self.last_error:
                     _log.warning("alert_delivery_failed", receiver=self._receiver.name, reason=error.reason)
                 self.last_error = error.reason
+                delay_s = exponential_s(failures, base_s=FIRST_RETRY_S, cap_s=MAX_RETRY_S)
                 await self._clock.sleep(max(delay_s, min(error.retry_after_s, MAX_RETRY_AFTER_S)))
-                delay_s = min(2 * delay_s, MAX_RETRY_S)
+                failures += 1
 
     async def _send_heartbeat(self) -> None:
         try:

@@ -17,7 +17,7 @@ def seal_url(tx: Transaction, receiver_id: str, url: str, random_bytes: RandomBy
 
 
 def unseal_url(cluster: Cluster, receiver: AlertReceiver) -> str:
-    """Return a receiver's URL. Raises DeliveryError if it cannot be decrypted."""
+    """Return a receiver's URL. Raises WebhookDeliveryError if it cannot be decrypted."""
     url = sealing.unseal(cluster.data_key, _purpose(receiver.id), receiver.sealed_url)
     if url is None:
         raise WebhookDeliveryError("the stored URL cannot be decrypted; remove the receiver and add it again")

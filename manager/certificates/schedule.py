@@ -6,6 +6,7 @@ import math
 from collections.abc import Collection, Container
 from typing import Final
 
+from swarmpy.backoff import exponential_s
 from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.routes import ACME_PREFIX, Need
 from swarmpy.model.certificate import Certificate, IssuanceFailure, PendingOrder
@@ -78,10 +79,9 @@ def retry_delay_s(failures: int, *, is_transient: bool) -> float:
 
     Let's Encrypt allows five failed validations per name and hour, and suspends names that fail for weeks.
     """
-    exponent = min(failures - 1, 10)
     if is_transient:
-        return min(5.0 * 2.0**exponent, HOUR_S)
-    return min(60.0 * 4.0**exponent, HOUR_S if failures <= 24 else 6 * HOUR_S)
+        return exponential_s(failures - 1, base_s=5.0, cap_s=HOUR_S)
+    return exponential_s(2 * (failures - 1), base_s=60.0, cap_s=HOUR_S if failures <= 24 else 6 * HOUR_S)
 
 
 def obsolete_rows(rows: Collection[Certificate], needed: Container[str], now: float) -> list[Certificate]:

@@ -10,6 +10,7 @@ import zlib
 from dataclasses import dataclass
 from typing import Final
 
+from swarmpy.backoff import exponential_s
 from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
@@ -17,7 +18,6 @@ from swarmpy.model.task import Task
 FIRST_BACKOFF_S: Final = 1.0
 MAX_BACKOFF_S: Final = 30.0
 BACKOFF_RESET_S: Final = 60.0
-_MAX_DOUBLINGS: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +100,6 @@ def backoff_s(consecutive: int, task_id: str) -> float:
     """
     if consecutive <= 0:
         return 0.0
-    max_delay_s = min(MAX_BACKOFF_S, FIRST_BACKOFF_S * 2.0 ** min(consecutive - 1, _MAX_DOUBLINGS))
+    max_delay_s = exponential_s(consecutive - 1, base_s=FIRST_BACKOFF_S, cap_s=MAX_BACKOFF_S)
     jitter = zlib.crc32(task_id.encode()) / 2**32
     return max_delay_s * (1.0 - jitter / 2)

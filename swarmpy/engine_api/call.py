@@ -22,6 +22,7 @@ from swarmpy.buildkit.control import BuildKit
 from swarmpy.buildkit.session import SessionRegistry
 from swarmpy.client import Client
 from swarmpy.client.sessions import ContainerSession
+from swarmpy.clock import SystemClock
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.caches import ServiceDocumentCache, TaskSpecCache
@@ -29,9 +30,9 @@ from swarmpy.engine_api.errors import ApiError, translate_error
 from swarmpy.engine_api.execs import ExecRegistry
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope
-from swarmpy.engine_api.prune_events import PruneEventBroadcaster
 from swarmpy.engine_api.summaries import ContainerSummaryCache
 from swarmpy.errors import SwarmError
+from swarmpy.event_bus import EventBus
 from swarmpy.model.labels import PruneFilter, asked_pruning
 from swarmpy.model.states import NodeRole
 from swarmpy.parsing import lenient_json
@@ -60,7 +61,7 @@ class EngineState:
     execs: ExecRegistry = field(default_factory=ExecRegistry)
     documents: ServiceDocumentCache = field(default_factory=ServiceDocumentCache)
     summaries: ContainerSummaryCache = field(default_factory=ContainerSummaryCache)
-    prunes: PruneEventBroadcaster = field(default_factory=PruneEventBroadcaster)
+    prunes: EventBus = field(default_factory=lambda: EventBus(SystemClock()))
     now: Callable[[], float] = time.time
     pause_s: float = 5.0
     task_specs: TaskSpecCache = field(default_factory=TaskSpecCache)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import email.utils
 from typing import Final
 
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing import lenient_json
-from swarmpy.units import is_whole_number
 
 TOO_MANY_REQUESTS: Final = 429
 MAX_RETRY_AFTER_S: Final = 60.0
@@ -64,14 +62,6 @@ def error_message(body: bytes) -> str:
         return ""
     text = next((row.message or row.code for row in rows if row.message or row.code), "")
     return " ".join(text.split())[:200]
-
-
-def retry_after_s(header: str, now_s: float) -> float | None:
-    """Parse a Retry-After header into seconds, or None if it is invalid. `now_s` is Unix time."""
-    if is_whole_number(header.strip()):
-        return float(header)
-    parsed = email.utils.parsedate_tz(header)
-    return max(0.0, email.utils.mktime_tz(parsed) - now_s) if parsed else None
 
 
 def status_error(

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.registry.dns import is_unknown_host
+from swarmpy.outbound_http import is_unknown_host
+from swarmpy.proxies import redact_proxy_url
 from swarmpy.registry.errors import RegistryError, RegistryTlsError, UntrustedCertificateError, too_long_error
-from swarmpy.registry.proxies import redact_proxy_url
 
 if TYPE_CHECKING:
     import aiohttp  # loaded with the first request: see `transport.Transport._send`

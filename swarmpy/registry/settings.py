@@ -9,9 +9,9 @@ from types import MappingProxyType
 from typing import Final
 from urllib.parse import urlsplit
 
+from swarmpy import proxies
 from swarmpy.errors import invalid
-from swarmpy.registry import proxies
-from swarmpy.registry.proxies import NO_PROXIES, Proxies, read_proxies
+from swarmpy.proxies import NO_PROXIES, Proxies, read_proxies
 from swarmpy.units import parse_memory_bytes
 
 GIB: Final = 1 << 30

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import random
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -14,10 +13,11 @@ from urllib.parse import urljoin, urlsplit
 
 import tenacity
 
+from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
 from swarmpy.errors import Code
-from swarmpy.registry.dns import ThreadedDnsResolver
-from swarmpy.registry.errors import MAX_RETRY_AFTER_S, RegistryError, retry_after_s, status_error
+from swarmpy.outbound_http import ThreadedDnsResolver, import_aiohttp, retry_after_s
+from swarmpy.registry.errors import MAX_RETRY_AFTER_S, RegistryError, status_error
 from swarmpy.registry.response import (
     BufferedRegistryResponse,
     StreamingRegistryResponse,
@@ -142,8 +142,9 @@ class Transport:
         """Return the backoff in seconds after `failures` (>= 1) consecutive failures, or the Retry-After if given."""
         if isinstance(error, RegistryError) and error.retry_after_s is not None:
             return error.retry_after_s
-        delay_s = self.retry_policy.first_pause_s * 2.0 ** min(failures - 1, 30)
-        return min(delay_s, self.retry_policy.longest_pause_s) * self._rng.uniform(0.5, 1.0)
+        policy = self.retry_policy
+        delay_s = exponential_s(failures - 1, base_s=policy.first_pause_s, cap_s=policy.longest_pause_s)
+        return delay_s * self._rng.uniform(0.5, 1.0)
 
     async def back_off(self, failures: int, error: BaseException | None) -> None:
         self._notify_retry(error)
@@ -229,9 +230,7 @@ class Transport:
             raise RegistryError(Code.FAILED_PRECONDITION, f"{message} that the node's configuration lists as insecure")
         proxy = self._settings.proxies.for_url(url)
         if self._session is None:
-            # aiohttp loads all CA certificates on import. Import it lazily, since many nodes and commands never need
-            # it, and in a thread, so that it does not block the event loop.
-            await asyncio.to_thread(importlib.import_module, "aiohttp")
+            await import_aiohttp()
         import yarl
 
         with translate_proxy_errors(parts.netloc, proxy):

@@ -10,11 +10,11 @@ import pytest
 from swarmpy.clock import SystemClock
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import Code, SwarmError
+from swarmpy.event_bus import EventBus
 from swarmpy.model.labels import PruneFilter
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.containerd.types import Container
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.image.access import ImageUser
 from swarmpy.worker.image.collector import HISTORY_MIN_AGE_S, ImageGarbageCollector, containerd_disk_usage
 from swarmpy.worker.image.components import build_image_components

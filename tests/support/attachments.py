@@ -12,13 +12,13 @@ from pathlib import Path
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.event_bus import EventBus
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.container import ContainerConfig
 from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
 from swarmpy.model.spec import NetworkAttachment, TaskSpec
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.concurrency.timers import Timers
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.standalone.event_feed import ContainerEventPublisher
 from swarmpy.worker.standalone.local.store import LocalNetworks
 from swarmpy.worker.standalone.manager import ContainerManager

@@ -13,12 +13,12 @@ from typing import cast
 
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.event_bus import EventBus
 from swarmpy.model.node import Platform
 from swarmpy.model.states import Runtime
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.containerd.types import Process, ProcessStatus
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.executor.container.components import ContainerSubsystem
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeInfoForTasks

@@ -1,1 +1,1 @@
-"""Threads, helper processes, timers and retry delays that keep the worker's event loop responsive."""
+"""Threads, helper processes and timers that keep the worker's event loop responsive."""

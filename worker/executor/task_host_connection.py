@@ -10,9 +10,9 @@ from typing import Final, Protocol
 
 import structlog
 
+from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.concurrency.backoff import full_jitter_s
 from swarmpy.worker.executor.exit import TaskExitResult
 from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess
 from swarmpy.worker.taskhost.client import ExecRequest, ExecResult, StartRequest, TaskExit, TaskInfo

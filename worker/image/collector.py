@@ -15,9 +15,9 @@ from swarmpy.api.v1 import service_images_pb2, service_images_pb2_grpc
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.event_bus import EventBus
 from swarmpy.registry.reference import parse_reference
 from swarmpy.worker.containerd.client import ContainerdConnection
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.image.catalog import ImageEntry
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection

@@ -14,6 +14,7 @@ from swarmpy.api.v1 import images_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import SwarmError, invalid
+from swarmpy.event_bus import EventBus
 from swarmpy.model.labels import PruneFilter
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
@@ -25,7 +26,6 @@ from swarmpy.registry.search import search
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.image.api import ImageApi
 from swarmpy.worker.image.catalog import ImageRemovalResult
 from swarmpy.worker.image.config import ImageConfig

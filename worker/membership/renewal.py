@@ -15,6 +15,7 @@ import structlog
 
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import node_pb2_grpc
+from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.states import NodeRole
@@ -106,7 +107,7 @@ class NodeCertificateRenewer:
                 failures = 0
                 log.info("certificate_renewed", expires_at=self._identity().expires_at)
             # Always pause, so that a very short-lived certificate is not renewed in a tight loop.
-            overdue_s = min(RETRY_OVERDUE_S * 2 ** min(max(failures - 1, 0), 16), RETRY_OVERDUE_MAX_S)
+            overdue_s = exponential_s(max(failures - 1, 0), base_s=RETRY_OVERDUE_S, cap_s=RETRY_OVERDUE_MAX_S)
             await self._clock.sleep(overdue_s)
             if not overdue:
                 await wait_with_timeout(self._clock, RETRY_S - overdue_s, self._wake.wait())

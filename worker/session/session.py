@@ -20,13 +20,13 @@ import structlog
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
+from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import NodeDescription, NodeSecurity
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.status import connect_failure_reason, to_error
 from swarmpy.worker.assignments import AssignmentChanges, AssignmentReferences, diff, resolve
-from swarmpy.worker.concurrency.backoff import full_jitter_s
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.logs.subscriptions import LogSubscriptions

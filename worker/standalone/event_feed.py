@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from swarmpy.clock import Clock
+from swarmpy.event_bus import EventBus
 from swarmpy.model.container import Container, HealthState
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.spec import Mount
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.standalone import attachment_events
 from swarmpy.worker.standalone.attachment_events import NO_NETWORKS, Networks
 from swarmpy.worker.standalone.events import (

@@ -11,12 +11,12 @@ from typing import Final, Protocol
 import msgspec
 import structlog
 
+from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
-from swarmpy.worker.concurrency.backoff import full_jitter_s
 from swarmpy.worker.standalone import lifecycle, networks
 from swarmpy.worker.standalone.local.store import LocalNetworks
 from swarmpy.worker.standalone.manager import ContainerManager

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from swarmpy.backoff import exponential_s
 from swarmpy.model.container import RestartKind, RestartRule
 
 STABLE_RUN_S: Final = 10.0
@@ -53,5 +54,7 @@ def retry_delay_s(overdue_s: float) -> float:
 def backoff_s(consecutive_restarts: int) -> float:
     """Return the backoff in seconds after `consecutive_restarts` consecutive restarts: 0, 1, 2, 4, ... up to 30."""
     return (
-        min(_MAX_DELAY_S, _MIN_DELAY_S * float(2 ** min(consecutive_restarts - 1, 16))) if consecutive_restarts else 0.0
+        exponential_s(consecutive_restarts - 1, base_s=_MIN_DELAY_S, cap_s=_MAX_DELAY_S)
+        if consecutive_restarts
+        else 0.0
     )

@@ -7,9 +7,9 @@ import math
 import signal
 from contextlib import aclosing
 
+from swarmpy.event_bus import EventBus
 from swarmpy.model.container import Container
 from swarmpy.worker.assignments import AssignmentChanges
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.standalone.api import ContainerApi
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.event_bus import EventBus
 from swarmpy.model.spec import Mount
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timers
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.executor.container.components import ContainerSubsystem
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.image.config import ImageConfig

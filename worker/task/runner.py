@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import structlog
 
+from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.container import HealthState
@@ -21,7 +22,6 @@ from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
-from swarmpy.worker.concurrency.backoff import full_jitter_s
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.exit import TaskExitResult
 from swarmpy.worker.executor.protocol import Executor, ExistingTaskProcess

@@ -12,8 +12,8 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.event_bus import EventBus
 from swarmpy.model.mounts import NETWORK_FILE_SYSTEMS, is_local_device
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.volume.mount_syscalls import mount_points
 from swarmpy.worker.volume.store import Volume, VolumeStore
 

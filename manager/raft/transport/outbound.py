@@ -14,6 +14,7 @@ import structlog
 from swarmpy.aio.cancellation import raise_if_cancelled
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.api.v1 import raft_pb2 as pb
+from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.transport.handshake import check_hello, make_hello, read_hello
@@ -118,8 +119,8 @@ class OutboundPeerStream:
             finally:
                 self._on_stream_end()
             raise_if_cancelled()
-            delay_s = min(self._network.retry_s * 2**self._failures, self._network.max_retry_s)
-            self._failures = min(self._failures + 1, 16)
+            delay_s = exponential_s(self._failures, base_s=self._network.retry_s, cap_s=self._network.max_retry_s)
+            self._failures += 1
             await self._back_off(delay_s * self._rng.uniform(0.5, 1.0))
 
     def reconnect_now(self) -> None:

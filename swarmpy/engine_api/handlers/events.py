@@ -17,6 +17,7 @@ from swarmpy.engine_api.call import JSON, ApiCall, json_line
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.redaction import EVENT_VIEW
+from swarmpy.model.event import NodeEvent
 
 _log = structlog.get_logger()
 _MAX_QUEUED_EVENTS: Final = 4096
@@ -60,12 +61,17 @@ async def events(call: ApiCall) -> web.StreamResponse:
 def with_prune_event(
     kind: str, prune: Callable[[ApiCall], Awaitable[web.Response]]
 ) -> Callable[[ApiCall], Awaitable[web.Response]]:
-    """Wrap a prune handler so that it emits a `prune` event for `kind` when it has finished."""
+    """Wrap a prune handler so that it emits a `prune` event for `kind` when it has finished.
+
+    The node reports only the individual removals, and does not know that they were part of a prune.
+    """
 
     async def handle(call: ApiCall) -> web.Response:
         response = await prune(call)
         assert isinstance(response.body, bytes), "a prune response has a JSON body"
-        call.engine.prunes.publish(kind, json.loads(response.body).get("SpaceReclaimed", 0), call.engine.now())
+        attributes = {"reclaimed": str(json.loads(response.body).get("SpaceReclaimed", 0))}
+        event = NodeEvent(kind=kind, action="prune", id="", at=call.engine.now(), attributes=attributes)
+        call.engine.prunes.publish(event)
         return response
 
     return handle

@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 import structlog
 
+from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder
@@ -126,15 +127,15 @@ class DnsServer:
 
     async def run(self) -> None:
         """Bind, retrying with backoff, and serve until cancelled."""
-        delay_s = MIN_RETRY_DELAY_S
+        failures = 0
         first = Port("udp", self._address, self._ports[0])
         while (error := await self._bind()) is not None:
-            if delay_s == MIN_RETRY_DELAY_S:
+            if not failures:
                 log.error("dns_bind_failed", error=error.message)
                 self._on_problem(first, error.message)
-            await self._clock.sleep(delay_s)
-            delay_s = min(MAX_RETRY_DELAY_S, delay_s * 2)
-        if delay_s > MIN_RETRY_DELAY_S:
+            await self._clock.sleep(exponential_s(failures, base_s=MIN_RETRY_DELAY_S, cap_s=MAX_RETRY_DELAY_S))
+            failures += 1
+        if failures:
             self._on_cleared(first)
         log.info("dns_listening", address=self._address, port=self.port)
         self._on_bound()

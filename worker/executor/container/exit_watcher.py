@@ -10,9 +10,9 @@ from typing import Final
 import structlog
 
 from swarmpy.aio.cancellation import raise_if_cancelled
+from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.worker.concurrency.backoff import full_jitter_s
 from swarmpy.worker.containerd.types import Process, ProcessExit, ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.protocols import ContainerdClient
 from swarmpy.worker.executor.exit import TaskExitResult

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
+from swarmpy.proxies import Proxies, read_proxies
 from swarmpy.registry.client import RegistryClient
-from swarmpy.registry.proxies import Proxies, read_proxies
 from swarmpy.registry.reference import parse_reference
 from swarmpy.registry.settings import RegistrySettings, read_settings
 from swarmpy.registry.transport import RegistryRetryPolicy

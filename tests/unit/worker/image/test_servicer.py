@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import cast
 
 from swarmpy.api.v1 import images_pb2 as pb
-from swarmpy.worker.events import EventBus
+from swarmpy.event_bus import EventBus
 from swarmpy.worker.image.api import ImageApi
 from swarmpy.worker.image.catalog import ImageRemovalResult
 from swarmpy.worker.image.servicer import ImagesServicer

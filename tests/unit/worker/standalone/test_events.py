@@ -7,6 +7,7 @@ from itertools import pairwise
 
 import msgspec
 
+from swarmpy.event_bus import EventBus
 from swarmpy.model.container import ContainerConfig
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.network import NetworkRow
@@ -14,7 +15,6 @@ from swarmpy.model.spec import ContainerSpec, Mount, NetworkAttachment, TaskSpec
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import TaskNetworkAttachment
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.standalone.event_feed import ContainerEventPublisher
 from swarmpy.worker.standalone.events import record_change_events, task_change_events
 from swarmpy.worker.standalone.lifecycle import with_next_run

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from swarmpy.worker.events import EventBus
+from swarmpy.event_bus import EventBus
 from swarmpy.worker.volume.inventory import local_names, report_local_volumes
 from swarmpy.worker.volume.store import Volume, VolumeStore
 from tests.support.clock import FakeClock

@@ -12,12 +12,12 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.event_bus import EventBus
 from swarmpy.model.container import ContainerConfig
 from swarmpy.model.network import NetworkRow, NetworkSpec, to_network_row
 from swarmpy.model.spec import NetworkAttachment, TaskSpec
 from swarmpy.model.states import NetworkDriver
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
-from swarmpy.worker.events import EventBus
 from swarmpy.worker.standalone.lifecycle import to_assignment
 from swarmpy.worker.standalone.local.api import NetworkApi
 from swarmpy.worker.standalone.local.store import LocalNetworks

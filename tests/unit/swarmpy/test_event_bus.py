@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from swarmpy.event_bus import EventBus
 from swarmpy.model.event import NodeEvent
-from swarmpy.worker.events import EventBus
 from tests.support.clock import FakeClock
 
 

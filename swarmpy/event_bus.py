@@ -17,7 +17,7 @@ MAX_QUEUED: Final = 4096
 
 
 class EventBus:
-    """The event bus of one node. History starts when the worker starts."""
+    """The events of one process, with a history that starts when the process does."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
