@@ -23,7 +23,6 @@ from swarmpy.manager.raft.types import (
     MemberChangeKind,
     MembershipChangeEntry,
     PeerStatus,
-    ReplicationMode,
 )
 
 
@@ -171,23 +170,6 @@ def decode(data: bytes) -> MembershipChangeEntry:
             Code.CORRUPT,
             f"an entry of {len(data)} bytes is not a membership change that this version can decode: {error}",
         ) from error
-
-
-def sync_progress(peers: Mapping[int, PeerStatus], config: MembershipConfig, last_index: int) -> dict[int, PeerStatus]:
-    """Return the leader's progress records for the members of `config`. Existing ones are kept; new ones are probed.
-
-    Args:
-        peers: the records before the change.
-        last_index: the leader's last index. A new member is assumed to have all but the last entry until it responds,
-            so that one that is already caught up is not sent the whole log.
-    """
-    start = max(last_index, 1)
-    progress = {}
-    for member_id in sorted(config.members):
-        new = PeerStatus(member_id, match=0, next=start, state=ReplicationMode.PROBE, is_learner=False, active=True)
-        known = peers.get(member_id, new)
-        progress[member_id] = msgspec.structs.replace(known, is_learner=member_id in config.learners)
-    return progress
 
 
 def describe(peers: Mapping[int, PeerStatus]) -> str:

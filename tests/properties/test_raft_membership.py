@@ -20,6 +20,7 @@ from swarmpy.manager.raft.types import (
     MembershipChangeEntry,
     PeerStatus,
 )
+from tests.support.raft_text import ProgressTracker
 from tests.support.sampling import min_examples
 
 IDS = range(1, 7)
@@ -112,12 +113,13 @@ def test_two_candidates_never_win(joint: JointQuorum, votes: Mapping[int, bool])
 @given(st.lists(conf_changes, max_size=12))
 def test_any_change_keeps_the_configuration_valid(changes: Sequence[MembershipChangeEntry]) -> None:
     config, peers = MembershipConfig(JointQuorum(MajorityQuorum((1,)))), dict[int, PeerStatus]()
+    progress = ProgressTracker()
     for number, change in enumerate(changes):
         try:
             config = confchange.apply(config, change)
         except SwarmError as error:
             assert error.code is Code.FAILED_PRECONDITION
-        before, peers = peers, confchange.sync_progress(peers, config, number)
+        before, peers = peers, progress.apply(config, number)
         incoming, outgoing = set(config.voters.incoming), set(config.voters.outgoing)
         assert incoming, "somebody votes"
         assert not config.learners & (incoming | outgoing)

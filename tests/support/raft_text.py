@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -9,6 +10,10 @@ import msgspec
 
 from swarmpy.manager.raft import confchange
 from swarmpy.manager.raft.confchange import MembershipConfig
+from swarmpy.manager.raft.config import RaftCoreConfig
+from swarmpy.manager.raft.entries import EntryLog
+from swarmpy.manager.raft.member import RaftMemberState
+from swarmpy.manager.raft.replication import LogReplicator
 from swarmpy.manager.raft.types import (
     ConfState,
     Entry,
@@ -19,6 +24,8 @@ from swarmpy.manager.raft.types import (
     MembershipChangeEntry,
     Message,
     MessageKind,
+    PeerStatus,
+    PersistentRaftState,
     SnapshotMark,
 )
 
@@ -130,3 +137,18 @@ def _context(message: Message) -> list[str]:
     if message.kind in (MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_RESPONSE):
         return [f"round={int.from_bytes(message.context, 'big')}"]
     return [f"context={message.context.decode()}"]
+
+
+class ProgressTracker:
+    """A leader's real replication state. The leader itself is in no configuration, so every member is a peer."""
+
+    def __init__(self) -> None:
+        state, log = PersistentRaftState(), EntryLog(0, 0, [])
+        self._leader = RaftMemberState(99, state, ConfState(), log, 0, RaftCoreConfig(), random.Random(0))
+        self._replicator = LogReplicator(self._leader)
+
+    def apply(self, config: MembershipConfig, last_index: int) -> dict[int, PeerStatus]:
+        """Switch to a configuration as the leader does, and return each member's progress."""
+        self._leader.configuration = config
+        self._replicator.sync_members(max(last_index, 1))
+        return {peer.member_id: peer for peer in self._replicator.statuses()}

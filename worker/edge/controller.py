@@ -38,6 +38,7 @@ START_TIMEOUT_S: Final = 5.0
 """How long HAProxy may be unavailable before endpoints no longer wait for it, and that is reported as a problem."""
 SLOW_START_S: Final = 30.0
 """How long HAProxy may take to start, as on a busy machine that is booting, before that is reported as a problem."""
+SOCKET_RETRY_S: Final = 60.0
 DELETE_AFTER_S: Final = 60.0
 """How long an unused server is kept. A request between two retries refers to it without being counted."""
 
@@ -206,7 +207,7 @@ class EdgeController:
                     await server.serve_forever()
             except (OSError, SwarmError) as error:  # the disk may be full
                 log.error("haproxy_socket_failed", socket=path.name, error=str(error))
-                await self._clock.sleep(DELETE_AFTER_S)
+                await self._clock.sleep(SOCKET_RETRY_S)
 
     async def _run_pass(self) -> None:
         state, revision = self._state, self._revision

@@ -17,8 +17,8 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft import confchange
 from swarmpy.manager.raft.confchange import MembershipConfig, MembershipConfigChanger
 from swarmpy.manager.raft.quorum import JointQuorum, MajorityQuorum
-from swarmpy.manager.raft.types import ConfState, JointConsensusMode, MemberChange, MembershipChangeEntry, PeerStatus
-from tests.support.raft_text import TRANSITIONS, parse_changes
+from swarmpy.manager.raft.types import ConfState, JointConsensusMode, MemberChange, MembershipChangeEntry
+from tests.support.raft_text import TRANSITIONS, ProgressTracker, parse_changes
 from tests.support.scenario import check_scenario
 
 SCENARIOS = sorted((Path(__file__).parents[3] / "testdata" / "raft" / "confchange").glob("*.txt"))
@@ -29,7 +29,7 @@ class Session:
 
     def __init__(self) -> None:
         self._config = MembershipConfig()
-        self._peers: dict[int, PeerStatus] = {}
+        self._progress = ProgressTracker()
         self._last_index = 0
 
     def execute(self, lines: list[str]) -> list[str]:
@@ -37,13 +37,13 @@ class Session:
         changes = parse_changes(lines[1].split()) if len(lines) > 1 else ()
         try:
             self._config = self._change(words, changes)
-            self._peers = confchange.sync_progress(self._peers, self._config, self._last_index)
+            peers = self._progress.apply(self._config, self._last_index)
         except SwarmError as error:
             assert error.code is Code.FAILED_PRECONDITION
             return [str(error)]
         finally:
             self._last_index += 1
-        return [str(self._config), *confchange.describe(self._peers).splitlines()]
+        return [str(self._config), *confchange.describe(peers).splitlines()]
 
     def _change(self, words: list[str], changes: tuple[MemberChange, ...]) -> MembershipConfig:
         changer = MembershipConfigChanger(self._config)
