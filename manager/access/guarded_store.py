@@ -25,20 +25,20 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from swarmpy.manager.access.authentication import check_unchanged
 from swarmpy.manager.access.caller import Principal, current_caller
-from swarmpy.manager.access.stacks import LABELED_TABLES, stack_of
+from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.access.visibility import CommitFilter, FilteredView
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import SERVICES, TABLES, Table
+from swarmpy.manager.store.tables import SERVICES, TABLES, Scope, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster, require_feature_level
 from swarmpy.manager.store.watch import Watch
 from swarmpy.model.access import Role
 
 R = TypeVar("R")
 
-_LABELED_ROWS: Final = tuple(table.row for table in LABELED_TABLES)
+_LABELED_ROWS: Final = tuple(table.row for table in TABLES if table.scope is Scope.STACK)
 
 WriteHook: TypeAlias = Callable[[Transaction, Principal, Sequence[RowChange[Any]]], None]
 """Runs at the end of a transaction, with the rows that the handler changed. It may write, or raise to abort."""
@@ -84,6 +84,7 @@ class GuardedStore:
                 check_unchanged(tx, caller)
             result = change(tx)
             changes = tx.changes()
+            _check_levels(tx, changes)
             for hook in hooks:
                 hook(tx, caller, changes)
             return result
@@ -95,3 +96,10 @@ class GuardedStore:
         if isinstance(result, _LABELED_ROWS) and not caller.may(Role.OPERATOR, stack_of(result)):
             raise caller.denied("get the result of this request", Role.OPERATOR)
         return result
+
+
+def _check_levels(view: StoreView, changes: Sequence[RowChange[Any]]) -> None:
+    """Refuse new rows in a table that some manager's release lacks, since that manager could not apply them."""
+    for table in dict.fromkeys(change.table for change in changes if change.before is None):
+        if table.level > cluster_level(view):
+            require_feature_level(get_cluster(view), f"{table.noun}s", table.level)

@@ -8,10 +8,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of
+from swarmpy.manager.access.stacks import owning_stack, stack_of
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
-from swarmpy.manager.store.tables import Table
+from swarmpy.manager.store.tables import Scope, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import is_scaling
@@ -27,15 +27,14 @@ from swarmpy.rpc.policy import policy_of
 def check_roles(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
     """Raise PERMISSION_DENIED unless the caller's roles cover every change. `view` includes the changes."""
     # Labeled rows come first, because their messages name the object that the user asked to change.
-    labeled = [change for change in changes if change.table in LABELED_TABLES]
+    labeled = [change for change in changes if change.table.scope is Scope.STACK]
     for change in labeled:
         _check_labeled(caller, change)
     removed_services = {change.id for change in labeled if change.table is tables.SERVICES and change.after is None}
     for change in changes:
-        get_service_id = SERVICE_ID_OF.get(change.table)
-        if get_service_id is not None and get_service_id(change.after or change.before) in removed_services:
+        if change.table.scope is Scope.SERVICE and (change.after or change.before).service_id in removed_services:
             continue
-        if change.table not in LABELED_TABLES:
+        if change.table.scope is not Scope.STACK:
             _check_other(view, caller, change, changes)
 
 
@@ -71,7 +70,7 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
     if stack is None:
         raise caller.denied(f"change the cluster's {table.name.replace('_', ' ')}", Role.ADMIN)
     policy = policy_of(caller.method)
-    role, action = Role.OPERATOR if table in SERVICE_ID_OF else Role.DEPLOYER, policy.action
+    role, action = Role.OPERATOR if table.scope is Scope.SERVICE else Role.DEPLOYER, policy.action
     if table is tables.DEPLOY_RECORDS:  # a new deploy replaces what `stack rollback` would restore
         if not policy.restores and not _is_amendment(before, after):
             role, action = Role.DEPLOYER, f"deploy stack {stack}"

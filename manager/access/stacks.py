@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from swarmpy.manager.store import tables
-from swarmpy.manager.store.tables import Table
+from swarmpy.manager.store.tables import Scope, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.config import Config
 from swarmpy.model.history import DeployRecord
@@ -16,18 +15,6 @@ from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.volume_claim import VolumeClaim
-
-LABELED_TABLES: Final[frozenset[Table[Any]]] = frozenset(
-    {tables.SERVICES, tables.NETWORKS, tables.CONFIGS, tables.SECRETS}
-)
-"""Tables whose rows name their stack in a label."""
-
-SERVICE_ID_OF: Final[Mapping[Table[Any], Callable[[Any], str]]] = {
-    tables.TASKS: lambda task: task.service_id,
-    tables.SERVICE_VERSIONS: lambda version: version.service_id,
-    tables.SERVICE_HISTORY: lambda entry: entry.service_id,
-}
-"""Tables whose rows belong to a service, each with the function that returns the service's id."""
 
 
 def stack_of(row: Service | Network | Config | Secret) -> str:
@@ -47,10 +34,10 @@ def stack_of_service(view: StoreView, service_id: str) -> str | None:
 
 def owning_stack(view: StoreView, table: Table[Any], row: Any) -> str | None:
     """Return the stack of any row: "" if it is outside all stacks, None if it belongs to the cluster itself."""
-    if table in LABELED_TABLES:
+    if table.scope is Scope.STACK:
         return stack_of(row)
-    if table in SERVICE_ID_OF:
-        return stack_of_service(view, SERVICE_ID_OF[table](row))
+    if table.scope is Scope.SERVICE:
+        return stack_of_service(view, row.service_id)
     if isinstance(row, DeployRecord):
         return row.stack
     owner: Service | Config | Secret | None = None

@@ -10,20 +10,17 @@ from msgspec.structs import replace
 
 from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.redaction import redact
-from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of, stack_of_service
+from swarmpy.manager.access.stacks import owning_stack, stack_of, stack_of_service
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import T, Table
+from swarmpy.manager.store.tables import Scope, T, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role, Token
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.rpc.policy import policy_of
-
-PUBLIC_TABLES: Final[frozenset[Table[Any]]] = frozenset({tables.CLUSTERS, tables.NODES})
-"""Tables of which every user sees all rows. The handlers remove the keys from the cluster's row."""
 
 _SHAREABLE: Final[dict[Table[Any], ExceptionKind]] = {
     tables.NETWORKS: ExceptionKind.NETWORK,
@@ -74,7 +71,7 @@ class FilteredView:
 
     def show(self, table: Table[T], row: T) -> T | None:
         """Return the row as the caller may see it, or None if it is hidden."""
-        if table in PUBLIC_TABLES:
+        if table.scope is Scope.PUBLIC:
             return self._without_hidden_ports(row) if table is tables.NODES and self._redacted else row
         role = self._role_on_row(table, row)
         if role is None:
@@ -90,13 +87,13 @@ class FilteredView:
         return replace(node, unserved_ports=tuple(one for one in node.unserved_ports if one.port in self._ports))
 
     def _role_on_row(self, table: Table[Any], row: Any) -> Role | None:
-        if table in LABELED_TABLES:
+        if table.scope is Scope.STACK:
             role = self._caller.role_on(stack_of(row))
             if role is None and table in _SHAREABLE and self._exceptions.allow(_SHAREABLE[table], row.name):
                 return Role.VIEWER
             return role
-        if table in SERVICE_ID_OF:
-            return self._role_on_service(SERVICE_ID_OF[table](row))
+        if table.scope is Scope.SERVICE:
+            return self._role_on_service(row.service_id)
         return Role.VIEWER if isinstance(row, Token) and self._caller.owns(row) else None
 
     def _role_on_service(self, service_id: str) -> Role | None:

@@ -16,13 +16,12 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.alerts.messages import sample_message
 from swarmpy.manager.alerts.urls import seal_url, unseal_url
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
-from swarmpy.manager.api.cluster import require_feature_level
 from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
 from swarmpy.model.alerts import MAX_RECEIVERS, AlertReceiver, ReceiverKind, ReceiverStatus, check_receiver_url
 from swarmpy.model.validate.names import check_config_or_secret_name

@@ -5,10 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.manager.api.cluster import require_feature_level
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.store.tables import NETWORKS
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.spec import NetworkAttachment, ServiceSpec

@@ -13,7 +13,7 @@ from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.store.view import get_cluster, require_feature_level
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
 from swarmpy.model.required_levels import Spec, required_levels
@@ -23,15 +23,6 @@ from swarmpy.security.tokens import new_token
 from swarmpy.security.unlock_key import new_unlock_key
 
 MAX_FORMER_KEYS: Final = 32
-
-
-def require_feature_level(cluster: Cluster, feature: str, needed: int) -> None:
-    """Raise FAILED_PRECONDITION if the cluster's feature level is below `needed`, that is, a manager is too old."""
-    if cluster.feature_level < needed:
-        raise precondition(
-            f"a manager of this cluster cannot store {feature} yet (feature level {cluster.feature_level}, "
-            f"{needed} is needed): upgrade all managers first"
-        )
 
 
 def require_spec_features(cluster: Cluster, spec: Spec) -> None:

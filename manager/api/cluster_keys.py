@@ -10,11 +10,11 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.api.cluster import replace_unlock_key, require_feature_level
+from swarmpy.manager.api.cluster import replace_unlock_key
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, NextRoot, RootCA
 from swarmpy.model.rotation import issuing_digest, managers_locked_by, nodes_not_trusting_root

@@ -12,7 +12,6 @@ from swarmpy.clock import Clock
 from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
-from swarmpy.manager.api.cluster import require_feature_level
 from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.certificates.orders import EdgeNodes
 from swarmpy.manager.certificates.routes import Need, all_routes, edge_settings, needed_certificates
@@ -22,7 +21,7 @@ from swarmpy.manager.policy.route_tasks import with_ready_tasks
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.store.view import get_cluster, require_feature_level
 from swarmpy.model import features
 from swarmpy.model.certificate import INTERNAL_ROOT
 from swarmpy.model.route import TlsMode

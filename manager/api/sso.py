@@ -11,7 +11,6 @@ from swarmpy.api.v1 import sso_pb2 as pb
 from swarmpy.api.v1 import sso_pb2_grpc
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.api.cluster import require_feature_level
 from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.api.sso_logins import SsoLogins, secret_purpose
@@ -21,8 +20,7 @@ from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SSO_ISSUERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.sso import Issuer, IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.sso import normalize_issuer
 from swarmpy.rpc.convert import from_proto, to_proto
@@ -46,7 +44,6 @@ class SsoServicer(sso_pb2_grpc.SsoServicer):
         await self._logins.check_issuer(spec)
 
         def change(tx: Transaction) -> Issuer:
-            require_feature_level(get_cluster(tx), "single sign-on", features.USERS)
             require_grant_features(tx, (rule.grant for rule in spec.rules))
             _check_conflicts(tx, spec)
             issuer = Issuer(id=new_id(self._random_bytes), spec=spec)

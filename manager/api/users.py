@@ -16,7 +16,6 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.authentication import grants_of
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
-from swarmpy.manager.api.cluster import require_feature_level
 from swarmpy.manager.api.paging import read_page
 from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
@@ -24,7 +23,7 @@ from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
 from swarmpy.model.access import NO_QUOTA, CallerIdentity, Grant, Token, TokenKind, User
 from swarmpy.model.validate.access import check_name, normalize_grants
@@ -57,7 +56,6 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         user = User(id=new_id(self._random_bytes), name=request.name, grants=grants, created_at=now_s, updated_at=now_s)
 
         def change(tx: Transaction) -> User:
-            require_feature_level(get_cluster(tx), "users", features.USERS)
             require_grant_features(tx, grants)
             if tx.find(USERS, "name", user.name):
                 raise SwarmError(

@@ -1,15 +1,18 @@
-"""The store's schema: one typed constant per table, with its indexes.
+"""The store's schema: one typed constant per table.
 
-Table numbers appear in the log and are never reused.
+Defining a table here is all that a stored type needs. The log, snapshots, watches, access control, the audit log and
+the feature gate of the API take what they need from its `Table`. Table numbers appear in the log and are never reused.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import enum
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from swarmpy.model import features
 from swarmpy.model.access import Token, User
 from swarmpy.model.alerts import Alert, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
@@ -57,64 +60,95 @@ class IndexDefinition(Generic[T]):
     place: Callable[[T], int | str] | None = None
 
 
+class Scope(enum.Enum):
+    """Whose a table's rows are, which decides the users who may read and write them. Admins may do both."""
+
+    STACK = enum.auto()  # of the stack that `spec.labels` names: its viewers read them, and its deployers write them
+    SERVICE = enum.auto()  # of the stack of the service with `service_id`: its operators write them too
+    PUBLIC = enum.auto()  # every user reads them, so handlers must remove any keys
+    ADMIN = enum.auto()
+    CUSTOM = enum.auto()  # like ADMIN, with exceptions in `stacks.py`, `visibility.py` or `roles.py` of `access/`
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Table(Generic[T]):
-    """A table's name, its number in the log, its row type and its indexes.
+    """A table of the store. Defining one adds it to `TABLES`, so only this module may.
 
-    `shared_texts` (strings) and `shared_values` (other types) name fields whose values repeat across rows and are
-    interned; see `interning`.
+    Attributes:
+        number: identifies it in the log and in snapshots.
+        noun: names a row in messages and audit records.
+        level: the feature level that introduced it. Below that, the API creates no rows, and control loops must not.
+        is_derived: rows change only as a consequence of another row's change, so the audit log leaves them out.
+        shared_texts, shared_values: the fields (strings; other types) whose values repeat across rows and are
+            interned; see `interning`.
     """
 
     number: int
     name: str
     noun: str
     row: type[T]
+    scope: Scope
+    level: int
     indexes: tuple[IndexDefinition[T], ...] = ()
+    is_derived: bool = False
     shared_texts: tuple[str, ...] = ()
     shared_values: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        assert all(self.number != other.number for other in _defined), f"the number of {self.name} is taken"
+        _defined.append(self)
+
+
+_defined: Final[list[Table[Any]]] = []
+TABLES: Final[Sequence[Table[Any]]] = _defined
+"""Every table, in the order of their definitions, which is their order in a snapshot."""
+
+
+def _by(field: str, *, unique: bool = False) -> IndexDefinition[Any]:
+    return IndexDefinition(field, attrgetter(field), unique)
+
+
+def _by_name(*, unique: bool = True) -> IndexDefinition[Any]:
+    return IndexDefinition("name", lambda row: row.name.casefold(), unique, str.casefold)
 
 
 MANAGERS, WORKERS = "managers", "workers"
 """Keys of the nodes' index `group`."""
 
-CLUSTERS: Final[Table[Cluster]] = Table(1, "clusters", "cluster", Cluster)
-NODES: Final[Table[Node]] = Table(
-    2,
-    "nodes",
-    "node",
-    Node,
-    (
-        IndexDefinition("name", lambda node: node.name.casefold(), normalize=str.casefold),
-        IndexDefinition("group", lambda node: WORKERS if node.manager is None else MANAGERS),
-    ),
+_BY_GROUP: Final[IndexDefinition[Node]] = IndexDefinition(
+    "group", lambda node: WORKERS if node.manager is None else MANAGERS
 )
-_BY_STACK: Final[IndexDefinition[Any]] = IndexDefinition(
-    "stack", lambda row: row.spec.labels.get(STACK_LABEL, "").casefold(), normalize=str.casefold
+_BY_NAME_AND_STACK: Final[tuple[IndexDefinition[Any], ...]] = (
+    _by_name(),
+    IndexDefinition("stack", lambda row: row.spec.labels.get(STACK_LABEL, "").casefold(), normalize=str.casefold),
 )
-SERVICES: Final[Table[Service]] = Table(
-    3,
-    "services",
-    "service",
-    Service,
-    (IndexDefinition("name", lambda service: service.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
-)
-SERVICE_VERSIONS: Final[Table[ServiceVersion]] = Table(
+
+CLUSTERS: Final = Table(1, "clusters", "cluster", Cluster, Scope.PUBLIC, 1)
+NODES: Final = Table(2, "nodes", "node", Node, Scope.PUBLIC, 1, (_by_name(unique=False), _BY_GROUP))
+SERVICES: Final = Table(3, "services", "service", Service, Scope.STACK, 1, _BY_NAME_AND_STACK)
+SERVICE_VERSIONS: Final = Table(
     4,
     "service_versions",
     "service version",
     ServiceVersion,
-    (IndexDefinition("service_id", attrgetter("service_id")),),
+    Scope.SERVICE,
+    1,
+    (_by("service_id"),),
+    is_derived=True,
     shared_texts=("service_id",),
 )
-TASKS: Final[Table[Task]] = Table(
+TASKS: Final = Table(
     5,
     "tasks",
     "task",
     Task,
+    Scope.SERVICE,
+    1,
     (
         IndexDefinition("service_id", attrgetter("service_id"), place=lambda task: task.slot or task.pinned_to),
-        IndexDefinition("node_id", attrgetter("node_id")),
+        _by("node_id"),
     ),
+    is_derived=True,
     shared_texts=(
         "service_id",
         "node_id",
@@ -127,120 +161,73 @@ TASKS: Final[Table[Task]] = Table(
     ),
     shared_values=("slot", "version", "created_at", "host_ports", "closed_ports", "pending_causes"),
 )
-CONFIGS: Final[Table[Config]] = Table(
-    6,
-    "configs",
-    "config",
-    Config,
-    (IndexDefinition("name", lambda config: config.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
+CONFIGS: Final = Table(6, "configs", "config", Config, Scope.STACK, features.CONFIGS, _BY_NAME_AND_STACK)
+NETWORKS: Final = Table(7, "networks", "network", Network, Scope.STACK, features.NETWORKS, _BY_NAME_AND_STACK)
+ATTACHMENTS: Final = Table(
+    8, "attachments", "attachment", ContainerAttachment, Scope.ADMIN, features.ATTACHMENTS, (_by("node_id"),)
 )
-NETWORKS: Final[Table[Network]] = Table(
-    7,
-    "networks",
-    "network",
-    Network,
-    (IndexDefinition("name", lambda network: network.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
-)
-ATTACHMENTS: Final[Table[ContainerAttachment]] = Table(
-    8,
-    "attachments",
-    "attachment",
-    ContainerAttachment,
-    (IndexDefinition("node_id", attrgetter("node_id")),),
-)
-SECRETS: Final[Table[Secret]] = Table(
-    9,
-    "secrets",
-    "secret",
-    Secret,
-    (IndexDefinition("name", lambda secret: secret.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
-)
-PAYLOADS: Final[Table[Payload]] = Table(10, "payloads", "payload", Payload)
-VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
+SECRETS: Final = Table(9, "secrets", "secret", Secret, Scope.STACK, features.SECRETS, _BY_NAME_AND_STACK)
+PAYLOADS: Final = Table(10, "payloads", "payload", Payload, Scope.CUSTOM, features.FILES, is_derived=True)
+VOLUME_CLAIMS: Final = Table(
     11,
     "volume_claims",
     "volume claim",
     VolumeClaim,
+    Scope.CUSTOM,
+    features.VOLUME_AFFINITY,
     (
         IndexDefinition("slot", lambda claim: slot_key(claim.service, claim.slot)),
         IndexDefinition("source", lambda claim: slot_key(claim.source, claim.slot)),
-        IndexDefinition("service", attrgetter("service")),
-        IndexDefinition("node_id", attrgetter("node_id")),
+        _by("service"),
+        _by("node_id"),
     ),
     shared_texts=("service", "source", "node_id", "node_name"),
 )
-ALERT_RECEIVERS: Final[Table[AlertReceiver]] = Table(
-    12,
-    "alert_receivers",
-    "alert receiver",
-    AlertReceiver,
-    (IndexDefinition("name", lambda receiver: receiver.name.casefold(), unique=True, normalize=str.casefold),),
+ALERT_RECEIVERS: Final = Table(
+    12, "alert_receivers", "alert receiver", AlertReceiver, Scope.ADMIN, features.ALERTS, (_by_name(),)
 )
-ALERTS: Final[Table[Alert]] = Table(
-    13, "alerts", "alert", Alert, (IndexDefinition("receiver_id", attrgetter("receiver_id")),)
+ALERTS: Final = Table(13, "alerts", "alert", Alert, Scope.ADMIN, features.ALERTS, (_by("receiver_id"),))
+CERTIFICATES: Final = Table(14, "certificates", "certificate", Certificate, Scope.CUSTOM, features.ROUTES)
+ISSUER_KEYS: Final = Table(15, "issuer_keys", "issuer key", IssuerKey, Scope.ADMIN, features.ROUTES)
+SERVICE_HISTORY: Final = Table(
+    16,
+    "service_history",
+    "earlier version",
+    HistoryEntry,
+    Scope.SERVICE,
+    features.RELEASES,
+    (_by("service_id"),),
+    is_derived=True,
 )
-CERTIFICATES: Final[Table[Certificate]] = Table(14, "certificates", "certificate", Certificate)
-ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", IssuerKey)
-SERVICE_HISTORY: Final[Table[HistoryEntry]] = Table(
-    16, "service_history", "earlier version", HistoryEntry, (IndexDefinition("service_id", attrgetter("service_id")),)
+DEPLOY_RECORDS: Final = Table(
+    17,
+    "deploy_records",
+    "deploy record",
+    DeployRecord,
+    Scope.CUSTOM,
+    features.RELEASES,
+    (_by("stack"),),
+    is_derived=True,
 )
-DEPLOY_RECORDS: Final[Table[DeployRecord]] = Table(
-    17, "deploy_records", "deploy record", DeployRecord, (IndexDefinition("stack", attrgetter("stack")),)
-)
-USERS: Final[Table[User]] = Table(
-    18,
-    "users",
-    "user",
-    User,
-    (IndexDefinition("name", lambda user: user.name.casefold(), unique=True, normalize=str.casefold),),
-)
-TOKENS: Final[Table[Token]] = Table(
+USERS: Final = Table(18, "users", "user", User, Scope.ADMIN, features.USERS, (_by_name(),))
+TOKENS: Final = Table(
     19,
     "tokens",
     "token",
     Token,
-    (
-        IndexDefinition("name", lambda token: token.name.casefold(), normalize=str.casefold),
-        IndexDefinition("digest", attrgetter("digest"), unique=True),
-        IndexDefinition("user_id", attrgetter("user_id")),
-        IndexDefinition("issuer_id", attrgetter("issuer_id")),
-    ),
+    Scope.CUSTOM,
+    features.USERS,
+    (_by_name(unique=False), _by("digest", unique=True), _by("user_id"), _by("issuer_id")),
 )
-AUDIT_RECORDS: Final[Table[AuditRecord]] = Table(
-    20, "audit_records", "audit record", AuditRecord, shared_texts=("user", "token_id", "source", "call", "result")
+JOIN_TOKENS: Final = Table(21, "join_tokens", "join token", LimitedJoinToken, Scope.ADMIN, features.JOIN_TOKEN_LIMITS)
+SSO_ISSUERS: Final = Table(22, "sso_issuers", "issuer", Issuer, Scope.ADMIN, features.USERS, (_by_name(),))
+AUDIT_RECORDS: Final = Table(
+    20,
+    "audit_records",
+    "audit record",
+    AuditRecord,
+    Scope.ADMIN,
+    features.USERS,
+    shared_texts=("user", "token_id", "source", "call", "result"),
 )
-AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(23, "audit_log_head", "audit log head", AuditLogHead)
-JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(21, "join_tokens", "join token", LimitedJoinToken)
-SSO_ISSUERS: Final[Table[Issuer]] = Table(
-    22,
-    "sso_issuers",
-    "issuer",
-    Issuer,
-    (IndexDefinition("name", lambda issuer: issuer.name.casefold(), unique=True, normalize=str.casefold),),
-)
-
-TABLES: Final[tuple[Table[Any], ...]] = (
-    CLUSTERS,
-    NODES,
-    SERVICES,
-    SERVICE_VERSIONS,
-    TASKS,
-    CONFIGS,
-    NETWORKS,
-    ATTACHMENTS,
-    SECRETS,
-    PAYLOADS,
-    VOLUME_CLAIMS,
-    ALERT_RECEIVERS,
-    ALERTS,
-    CERTIFICATES,
-    ISSUER_KEYS,
-    SERVICE_HISTORY,
-    DEPLOY_RECORDS,
-    USERS,
-    TOKENS,
-    JOIN_TOKENS,
-    SSO_ISSUERS,
-    AUDIT_RECORDS,
-    AUDIT_LOG_HEAD,
-)
+AUDIT_LOG_HEAD: Final = Table(23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN, features.USERS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import CLUSTERS, T, Table
 from swarmpy.model import features
@@ -83,3 +83,12 @@ def cluster_level(view: StoreView) -> int:
     """Return the feature level that all managers have, or this release's if there is no cluster yet."""
     cluster = find_cluster(view)
     return features.LEVEL if cluster is None else cluster.feature_level
+
+
+def require_feature_level(cluster: Cluster, feature: str, needed: int) -> None:
+    """Raise FAILED_PRECONDITION if the cluster's feature level is below `needed`, that is, a manager is too old."""
+    if cluster.feature_level < needed:
+        raise precondition(
+            f"a manager of this cluster cannot store {feature} yet (feature level {cluster.feature_level}, "
+            f"{needed} is needed): upgrade all managers first"
+        )

@@ -13,6 +13,7 @@ from functools import cache
 from typing import Any, Final, TypeVar
 
 import msgspec
+from google.protobuf import message_factory
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
@@ -77,18 +78,11 @@ def _decoder(struct_type: type[S]) -> msgspec.msgpack.Decoder[S]:
     return msgspec.msgpack.Decoder(struct_type)
 
 
+@cache
 def _message_type(struct_type: type[Model]) -> type[Message]:
-    found = getattr(types_pb2, struct_type.__name__, None)
-    if found is None:
-        # Imported here, because most commands need none of them.
-        from swarmpy.api.v1 import access_pb2, containers_pb2, images_pb2, sso_pb2, volumes_pb2
-
-        found = next(
-            message
-            for module in (containers_pb2, images_pb2, volumes_pb2, access_pb2, sso_pb2)
-            if (message := getattr(module, struct_type.__name__, None)) is not None
-        )
-    return typing.cast("type[Message]", found)
+    """Return the message of a struct, from `types.proto` or any .proto file whose module the caller has imported."""
+    name = f"{types_pb2.DESCRIPTOR.package}.{struct_type.__name__}"
+    return message_factory.GetMessageClass(types_pb2.DESCRIPTOR.pool.FindMessageTypeByName(name))
 
 
 @cache

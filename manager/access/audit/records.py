@@ -25,14 +25,6 @@ MAX_KEYS_PER_MAP: Final = 8
 _MAX_NAME_CHARS: Final = 80
 _MAX_DETAIL_CHARS: Final = 400
 
-_DERIVED_TABLES: Final = (
-    tables.SERVICE_VERSIONS,
-    tables.SERVICE_HISTORY,
-    tables.DEPLOY_RECORDS,
-    tables.TASKS,
-    tables.PAYLOADS,
-)
-"""Rows that change only as a consequence of another row's change."""
 _NAME_FIELDS: Final = ("name", "ref", "service_id", "node_id", "stack")
 _BOOKKEEPING_FIELDS: Final = frozenset(
     {
@@ -69,7 +61,7 @@ def call_record(
 
 def changed_targets(changes: Sequence[RowChange[Any]]) -> list[AuditTarget]:
     """Return the objects that a transaction created, updated or removed."""
-    return [_target(change) for change in changes if change.table not in _DERIVED_TABLES]
+    return [_target(change) for change in changes if not change.table.is_derived]
 
 
 def request_targets(view: StoreView, request: object) -> list[AuditTarget]:

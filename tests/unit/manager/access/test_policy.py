@@ -1,14 +1,18 @@
-"""Every RPC has a policy that fits it, and a method without one is refused."""
+"""Every RPC has a policy that fits it, and so has every table. A method without one is refused."""
 
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.methods import api_methods, forwarded_methods
-from swarmpy.manager.access import stacks, visibility
+from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.authorization import Authorizer
 from swarmpy.manager.store import tables
+from swarmpy.model.access import User
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.config import Config
 from swarmpy.model.node import Node
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.policy import PACKAGE, POLICIES, Nodes, Runs, Users
@@ -19,17 +23,6 @@ from tests.support.users import access_api, grant
 
 METHODS = api_methods()
 GET_CLUSTER = f"{PACKAGE}Control/GetCluster"
-ADMIN_TABLES = {
-    "attachments",
-    "alert_receivers",
-    "alerts",
-    "certificates",
-    "issuer_keys",
-    "join_tokens",
-    "users",
-    "sso_issuers",
-}
-TABLES_WITH_OWN_CHECK = {"payloads", "volume_claims", "deploy_records", "tokens"}
 
 
 def names(condition):
@@ -110,7 +103,21 @@ def test_a_method_without_a_policy_is_not_forwarded_by_the_gateway(monkeypatch):
     assert GET_CLUSTER not in forwarded_methods()
 
 
-def test_every_table_is_classified():
-    classified = {*stacks.LABELED_TABLES, *stacks.SERVICE_ID_OF, *visibility.PUBLIC_TABLES}
-    others = {table.name for table in tables.TABLES if table not in classified and not table.name.startswith("audit")}
-    assert others == ADMIN_TABLES | TABLES_WITH_OWN_CHECK, "see manager/access/stacks.py"
+def test_every_table_has_the_fields_that_its_scope_needs():
+    for table in tables.TABLES:
+        fields = {field.name: field.type for field in msgspec.structs.fields(table.row)}
+        if table.scope is tables.Scope.STACK:
+            assert {"name", "labels"} <= set(fields["spec"].__struct_fields__), table.name
+        elif table.scope is tables.Scope.SERVICE:
+            assert "service_id" in fields, table.name
+
+
+@pytest.mark.parametrize(("table", "row"), [(tables.CONFIGS, Config(id="r")), (tables.USERS, User(id="r", name="u"))])
+async def test_the_api_creates_no_row_that_a_manager_could_not_apply(table, row):
+    async with running_store() as store:
+        await put(store, tables.CLUSTERS, Cluster(id="c", feature_level=table.level - 1))
+        error = await expect_error(GuardedStore(store, (), ()).update(lambda tx: tx.create(table, row)))
+        assert f"cannot store {table.noun}s yet" in error.message
+        assert not store.view().all(table)
+        await put(store, tables.CLUSTERS, Cluster(id="c", feature_level=table.level))
+        await GuardedStore(store, (), ()).update(lambda tx: tx.create(table, row))
