@@ -55,11 +55,23 @@ def _describe_calls(heading: str, cls: type) -> Iterator[str]:
         member = getattr(cls, name)
         if inspect.isfunction(member) or inspect.ismethod(member):
             yield f"### {heading.removeprefix('client.')}.{name}"
-            yield _code(_signature(name, member))
+            yield _code(_signature(name, member, _type_arguments(cls)))
             yield from _docstring(member)
 
 
-def _signature(name: str, function: Callable[..., Any]) -> str:
+def _type_arguments(cls: type) -> dict[str, str]:
+    """Return the name of the type that a class gives each type variable of its generic bases."""
+    return {
+        variable.__name__: argument.__name__
+        for base in getattr(cls, "__orig_bases__", ())
+        for variable, argument in zip(base.__origin__.__parameters__, base.__args__, strict=True)
+    }
+
+
+def _signature(name: str, function: Callable[..., Any], type_arguments: dict[str, str]) -> str:
+    def resolve(annotation: str) -> str:
+        return re.sub(r"\w+", lambda word: type_arguments.get(word[0], word[0]), annotation)
+
     signature = inspect.signature(function)
     parameters: list[str] = []
     for parameter in signature.parameters.values():
@@ -67,9 +79,9 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
             parameters.append("*")
         if parameter.name != "self":
             bare = parameter.replace(default=parameter.empty, annotation=parameter.empty)
-            parameters.append(f"{bare}: {parameter.annotation}{_default(parameter.default)}")
+            parameters.append(f"{bare}: {resolve(parameter.annotation)}{_default(parameter.default)}")
     start = f"{'async ' if inspect.iscoroutinefunction(function) else ''}def {name}("
-    end = f") -> {signature.return_annotation}"
+    end = f") -> {resolve(signature.return_annotation)}"
     one_line = start + ", ".join(parameters) + end
     return one_line if len(one_line) <= _MAX_LINE else "\n".join([start, *(f"    {p}," for p in parameters), end])
 

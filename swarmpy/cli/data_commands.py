@@ -1,4 +1,4 @@
-"""The commands that `swarmpy config` and `swarmpy secret` have in common."""
+"""`swarmpy config` and `swarmpy secret`, which have the same commands."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import msgspec
 from swarmpy.cli.batch import apply_to_each, collect_each
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list, show_objects, show_pretty
 from swarmpy.cli.output.sorting import natural_sort_key
@@ -84,10 +85,11 @@ SECRET: Final = ConfigOrSecretCommandSettings(
 )
 
 
-def add_commands(group: click.Group, kind: ConfigOrSecretCommandSettings) -> None:
-    """Add the create, ls, inspect, update or rotate, and rm subcommands to the config or secret group."""
-    for make in (_create_command, _ls_command, _inspect_command, _update_command, _rm_command):
-        group.add_command(make(kind))
+def _group(kind: ConfigOrSecretCommandSettings, synonyms: dict[str, str]) -> click.Group:
+    makers = (_create_command, _ls_command, _inspect_command, _update_command, _rm_command)
+    return CommandGroup(
+        kind.noun, commands=[make(kind) for make in makers], help=f"Manage {kind.noun}s.", synonyms=synonyms
+    )
 
 
 def _create_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
@@ -242,3 +244,7 @@ def _format_pretty(one: Config | Secret) -> str:
             *(["Data:", one.spec.data.decode("utf-8", "replace")] if isinstance(one, Config) else []),
         )
     )
+
+
+config: Final = _group(CONFIG, {"rotate": "update"})
+secret: Final = _group(SECRET, {"update": "rotate"})

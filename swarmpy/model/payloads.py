@@ -1,6 +1,4 @@
-"""Data versions of secrets and configs, and the paths at which tasks see them."""
-
-from __future__ import annotations
+"""The common part of secrets and configs: their fields, their data versions, and the paths at which tasks see them."""
 
 import posixpath
 from typing import Final
@@ -11,6 +9,38 @@ from swarmpy.model.spec import ContainerSpec, FileReference
 SECRETS_DIR: Final = "/run/secrets"
 CONFIGS_DIR: Final = "/"
 """The base directories of relative secret and config targets."""
+
+
+class DataSpec(Model, frozen=True):
+    """The user-defined part of a secret or config. `data` is arbitrary bytes.
+
+    If `template_driver` is set, placeholders in the data are expanded for each task.
+    """
+
+    name: str = ""
+    labels: dict[str, str] = {}
+    data: bytes = b""
+    template_driver: str = ""
+
+
+class DataObject(Model, frozen=True):
+    """A stored secret or config, written by the API. `number` is the data's current version, counted from 1."""
+
+    id: str
+    spec: DataSpec = DataSpec()
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    number: int = 1
+
+    @property
+    def name(self) -> str:
+        return self.spec.name
+
+    @property
+    def payload(self) -> str:
+        """The id of the current version of its data."""
+        return payload_id(self.id, self.number)
 
 
 class Payload(Model, frozen=True):
