@@ -185,7 +185,7 @@ PURE: Final = (
     "worker/dataplane/proxy/http_tracker.py",
     "worker/dataplane/proxy/rotation.py",
     "worker/dataplane/dns/zone.py",
-    "worker/health/monitor.py",
+    "worker/health/probe.py",
     "worker/health/port_wait.py",
     "worker/session/stats/counters.py",
     "worker/task/state.py",

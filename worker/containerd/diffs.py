@@ -7,8 +7,7 @@ from typing import Final
 
 from swarmpy.worker.containerd.api import diff_pb2 as pb
 from swarmpy.worker.containerd.api.diff_pb2_grpc import DiffStub
-from swarmpy.worker.containerd.convert import descriptor_from_proto, descriptor_to_proto, mounts_to_proto
-from swarmpy.worker.containerd.transport import Transport
+from swarmpy.worker.containerd.transport import Transport, descriptor_from_proto, descriptor_to_proto, mounts_to_proto
 from swarmpy.worker.containerd.types import LAYER_GZIP, NO_LABELS, Descriptor, Mount
 
 _LAYER_TIMEOUT_S: Final = 1800.0

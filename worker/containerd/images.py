@@ -7,8 +7,13 @@ from google.protobuf.field_mask_pb2 import FieldMask
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.containerd.api import images_pb2 as pb
 from swarmpy.worker.containerd.api.images_pb2_grpc import ImagesStub
-from swarmpy.worker.containerd.convert import descriptor_from_proto, descriptor_to_proto
-from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, to_unix_time
+from swarmpy.worker.containerd.transport import (
+    SLOW_TIMEOUT_S,
+    Transport,
+    descriptor_from_proto,
+    descriptor_to_proto,
+    to_unix_time,
+)
 from swarmpy.worker.containerd.types import ImageRecord
 
 

@@ -10,8 +10,7 @@ from google.protobuf.field_mask_pb2 import FieldMask
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.containerd.api import snapshots_pb2 as pb
 from swarmpy.worker.containerd.api.snapshots_pb2_grpc import SnapshotsStub
-from swarmpy.worker.containerd.convert import mounts_from_proto
-from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, to_unix_time
+from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, mounts_from_proto, to_unix_time
 from swarmpy.worker.containerd.types import NO_LABELS, Mount, Snapshot, SnapshotKind, SnapshotUsage
 
 _KINDS: Final = {

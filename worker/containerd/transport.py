@@ -1,9 +1,9 @@
-"""gRPC transport to containerd: adds the namespace, lease and deadline to calls, and translates errors."""
+"""gRPC transport to containerd: adds the namespace, lease and deadline to calls; converts errors and shared types."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
@@ -14,6 +14,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.rpc.dial import COMMON, Options
+from swarmpy.worker.containerd.api import types_pb2
+from swarmpy.worker.containerd.types import Descriptor, Mount
 
 UNARY_TIMEOUT_S: Final = 10.0
 SLOW_TIMEOUT_S: Final = 60.0
@@ -129,3 +131,24 @@ def to_error(status: grpc.StatusCode, details: str, operation: str) -> SwarmErro
 def to_unix_time(time: Timestamp) -> float:
     """Convert a timestamp to Unix time. Go's zero time (year 1), which means unset, becomes 0.0."""
     return max(0.0, time.seconds + time.nanos / 1e9)
+
+
+def mounts_to_proto(mounts: Iterable[Mount]) -> list[types_pb2.Mount]:
+    return [types_pb2.Mount(type=mount.type, source=mount.source, options=mount.options) for mount in mounts]
+
+
+def mounts_from_proto(messages: Iterable[types_pb2.Mount]) -> tuple[Mount, ...]:
+    return tuple(Mount(message.type, message.source, tuple(message.options)) for message in messages)
+
+
+def descriptor_to_proto(descriptor: Descriptor) -> types_pb2.Descriptor:
+    return types_pb2.Descriptor(
+        media_type=descriptor.media_type,
+        digest=descriptor.digest,
+        size=descriptor.size_bytes,
+        annotations=descriptor.annotations,
+    )
+
+
+def descriptor_from_proto(message: types_pb2.Descriptor) -> Descriptor:
+    return Descriptor(message.media_type, message.digest, message.size, dict(message.annotations))

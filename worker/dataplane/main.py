@@ -32,10 +32,14 @@ from swarmpy.linux.json_lines import is_listening
 from swarmpy.worker.dataplane.balancer_processes.balancers import LoadBalancerGroup
 from swarmpy.worker.dataplane.balancer_processes.launcher import child_process, default_process_count, wait_until_busy
 from swarmpy.worker.dataplane.control import ControlServer
-from swarmpy.worker.dataplane.namespaces import PinnedNamespaces
 from swarmpy.worker.dataplane.plane import DataPlane
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits
-from swarmpy.worker.dataplane.sockets import InProcessSocketProvider, SocketProvider, SupervisorSocketProvider
+from swarmpy.worker.dataplane.sockets import (
+    InProcessSocketProvider,
+    PinnedNamespaces,
+    SocketProvider,
+    SupervisorSocketProvider,
+)
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
 
 DNS_PORTS: Final = (53, 5354)

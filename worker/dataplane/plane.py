@@ -28,7 +28,6 @@ from swarmpy.worker.dataplane.dns.server import DnsServer
 from swarmpy.worker.dataplane.dns.task_manager import NetworkNamespaceAccess, TaskDnsManager
 from swarmpy.worker.dataplane.dns.zone import Zone
 from swarmpy.worker.dataplane.endpoints import EndpointTable
-from swarmpy.worker.dataplane.lag import EventLoopLagMeter
 from swarmpy.worker.dataplane.listeners import ListenerManager, ListenerRegistry, ListenerSpecs, desired_listeners
 from swarmpy.worker.dataplane.protocol import (
     Applied,
@@ -54,6 +53,8 @@ NO_VIPS: Final = Port("tcp", "127.0.0.0", 0)
 """Placeholder port for reporting that no loopback /16 could be claimed for VIPs."""
 log = structlog.get_logger()
 
+LAG_PERIOD_S: Final = 1.0
+
 
 class DataPlaneBalancer(ListenerRegistry, BackendRegistry, Protocol):
     """The load balancer interface that the data plane uses (see `swarmpy.worker.dataplane.proxy`)."""
@@ -69,6 +70,29 @@ class DataPlaneBalancer(ListenerRegistry, BackendRegistry, Protocol):
     async def drain(self) -> None: ...
 
     async def close(self) -> None: ...
+
+
+class EventLoopLagMeter:
+    """Measures how late a periodic sleep wakes up. `total_s` is the cumulative lag."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._max_s = 0.0
+        self.total_s = 0.0
+
+    def pop_max_s(self) -> float:
+        """Return the maximum lag since the last call, in seconds."""
+        greatest, self._max_s = self._max_s, 0.0
+        return greatest
+
+    async def run(self) -> None:
+        """Measure until cancelled."""
+        while True:
+            due_s = self._clock.monotonic() + LAG_PERIOD_S
+            await self._clock.sleep(LAG_PERIOD_S)
+            late_s = max(0.0, self._clock.monotonic() - due_s)
+            self._max_s = max(self._max_s, late_s)
+            self.total_s += late_s
 
 
 class DataPlane:

@@ -1,4 +1,4 @@
-"""Providers of the data plane's bound sockets: through the supervisor, or directly in this process."""
+"""Providers of the data plane's bound sockets: through the supervisor, in this process, or in a task's namespace."""
 
 from __future__ import annotations
 
@@ -7,13 +7,15 @@ import errno
 import ipaddress
 import socket
 from collections.abc import Callable, Collection
-from typing import Any, Final, NamedTuple, Protocol
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.proxy.api import TransportName
+from swarmpy.worker.machine import namespace
 
 BACKLOG: Final = 4096
 NODE_SOCKET_PREFIX: Final = "node/"
@@ -31,6 +33,8 @@ _BIND_ERRORS: Final = {
     errno.EADDRNOTAVAIL: (Code.UNAVAILABLE, "no interface of this machine has that address; check --data-addr"),
     errno.EMFILE: (Code.UNAVAILABLE, "out of file descriptors; raise the open file limit (LimitNOFILE)"),
 }
+
+T = TypeVar("T")
 
 
 class Port(NamedTuple):
@@ -219,6 +223,27 @@ class InProcessSocketProvider:
     def close(self) -> None:
         _close_all(self._held)
         _close_all(self._shared)
+
+
+class PinnedNamespaces:
+    """Access to the network namespaces that the worker has pinned (bind-mounted) to files."""
+
+    def identity(self, path: Path) -> int | None:
+        """Return the inode of the namespace pinned at `path`; None if none is."""
+        if not namespace.is_pinned(path):
+            return None
+        try:
+            return path.stat().st_ino
+        except FileNotFoundError:
+            return None
+
+    def open_in(self, path: Path, make: Callable[[], T]) -> T:
+        """Call `make` inside the namespace pinned at `path` and return its result.
+
+        Raises:
+            SwarmError: NOT_FOUND if no namespace is pinned there; PERMISSION_DENIED if this process is not root.
+        """
+        return namespace.open_in(path, make)
 
 
 def _duplicate(sock: socket.socket) -> socket.socket:

@@ -13,7 +13,7 @@ from msgspec.structs import replace as replace_struct
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.model.spec import ContainerSpec, Healthcheck
-from swarmpy.worker.oci.image import HealthDefaults
+from swarmpy.worker.oci.inputs import HealthDefaults
 
 DEFAULT_HEALTHCHECK: Final = Healthcheck(interval_s=30.0, timeout_s=30.0, retries=3, start_interval_s=5.0)
 DEFAULT_READINESS: Final = replace_struct(DEFAULT_HEALTHCHECK, interval_s=1.0)

@@ -1,4 +1,4 @@
-"""A sans-IO state machine that schedules a check's probes and evaluates their results.
+"""A sans-IO state machine that schedules a check's probes and evaluates their results, and the loop that drives it.
 
 Until the first success it probes rapidly, so that a task that starts in 80 ms does not wait a whole interval. These
 extra probes do not count as failures. Failures count only after the start period, and at most once per interval.
@@ -7,9 +7,11 @@ extra probes do not count as failures. Failures count only after the start perio
 from __future__ import annotations
 
 import enum
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
+from swarmpy.clock import Clock
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.worker.health.checks import HealthCheckConfig
 
@@ -97,3 +99,26 @@ class HealthCheckStateMachine:
         self._startup_delay_s = delay_s * 2
         # Do not let the backoff delay the next probe that counts.
         return min(delay_s, max(_INITIAL_DELAY_S, self._counts_from_s - now_s))
+
+
+async def run_probe_loop(
+    machine: HealthCheckStateMachine,
+    probe: Callable[[], Awaitable[ProbeResult]],
+    clock: Clock,
+    report: Callable[[HealthCheckStatus, str], None],
+) -> None:
+    """Probe until cancelled.
+
+    Args:
+        machine: schedules the probes and evaluates their results.
+        probe: runs one probe; returns within the check's timeout.
+        clock: the time source for scheduling.
+        report: called after each probe with the verdict and the last failure's output.
+    """
+    while True:
+        delay_s = machine.next_probe_s - clock.monotonic()
+        if delay_s > 0:
+            await clock.sleep(delay_s)
+        result = await probe()
+        machine.record(result, clock.monotonic())
+        report(machine.verdict, machine.output)

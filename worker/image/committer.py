@@ -20,8 +20,8 @@ from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import LAYER_GZIP
 from swarmpy.worker.image.catalog import parse_new_name
 from swarmpy.worker.image.commit_config import CommitSettings, build_commit_config
+from swarmpy.worker.image.holds import suppress_cleanup_errors, with_lease
 from swarmpy.worker.image.importer import Importer
-from swarmpy.worker.image.leases import suppress_cleanup_errors, with_lease
 from swarmpy.worker.image.local import ImageManifestAndConfig, check_config
 from swarmpy.worker.image.types import Image, classify_error, manifest_labels
 

@@ -17,7 +17,7 @@ from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.reference import Reference
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.content import ContentWriter
-from swarmpy.worker.image.leases import suppress_cleanup_errors
+from swarmpy.worker.image.holds import suppress_cleanup_errors
 from swarmpy.worker.image.types import classify_error
 
 CHUNK_BYTES: Final = 1 << 20

@@ -16,8 +16,7 @@ from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord
 from swarmpy.worker.image.fetch import abort_ingest, retry_while_locked
-from swarmpy.worker.image.holds import InUseImageTracker
-from swarmpy.worker.image.leases import suppress_cleanup_errors, with_lease
+from swarmpy.worker.image.holds import InUseImageTracker, suppress_cleanup_errors, with_lease
 from swarmpy.worker.image.local import ImageManifestAndConfig, available_platform, check_config, find_manifest
 from swarmpy.worker.image.rootfs_archive import RootfsArchive, RootfsImportOptions
 from swarmpy.worker.image.tarball import ArchivedImage, Tarball, open_tarball

@@ -16,8 +16,7 @@ from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord, content_resource
 from swarmpy.worker.image.access import for_new_content
 from swarmpy.worker.image.fetch import PullSource, fetch_blob
-from swarmpy.worker.image.holds import InUseImageTracker
-from swarmpy.worker.image.leases import with_lease
+from swarmpy.worker.image.holds import InUseImageTracker, with_lease
 from swarmpy.worker.image.local import ImageManifestAndConfig, LocalImages, check_config, find_manifest
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import (

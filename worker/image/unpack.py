@@ -18,7 +18,7 @@ from swarmpy.units import human_bytes
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.snapshots import SnapshotsClient
-from swarmpy.worker.image.leases import suppress_cleanup_errors
+from swarmpy.worker.image.holds import suppress_cleanup_errors
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import chain_ids, classify_error
 

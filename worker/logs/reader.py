@@ -1,22 +1,60 @@
-"""Cursor for reading a task's log files, with tail and time filters, across rotations."""
+"""Reading of a task's log files: a cursor with tail and time filters, across rotations, and its thread."""
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.stored_file import BLOCK_BYTES, LogRowBlock, OpenLogFile, open_newest_first
-from swarmpy.worker.logs.tail import LogTailCounter
 
 MAX_BATCH_LINES: Final = 256
 """Maximum lines per batch. The event loop needs about a millisecond for this many."""
 _NO_END: Final = math.inf
 _MAX_FRAGMENT_GAP_BYTES: Final = 16 * BLOCK_BYTES
 """Fragments of a long line are written consecutively, so rows further apart than this belong to different lines."""
+
+_T = TypeVar("_T")
+
+
+class LogTailCounter:
+    """Consumes rows from newest to oldest until it has seen the start of each of the last `count` lines.
+
+    A long line spans several rows, possibly interleaved with the other stream. `skip` counts, per stream, the consumed
+    rows that are not part of those lines.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._missing = count
+        self._seen_streams: set[Stream] = set()
+        self._within: set[Stream] = set()
+        self.skip: Counter[Stream] = Counter()
+
+    @property
+    def has_all(self) -> bool:
+        """Whether `count` lines have been seen. The start of the oldest may not have been reached yet."""
+        return self._missing == 0
+
+    @property
+    def done(self) -> bool:
+        return self.has_all and not self._within
+
+    def feed(self, row: LogLine) -> None:
+        stream = row.stream
+        if row.ends_line or stream not in self._seen_streams:
+            self._seen_streams.add(stream)
+            if self._missing:
+                self._missing -= 1
+                self._within.add(stream)
+            else:
+                self._within.discard(stream)
+        if stream not in self._within:
+            self.skip[stream] += 1
 
 
 class LogCursor:
@@ -179,3 +217,23 @@ def read_remaining(cursor: LogCursor) -> Iterator[list[tuple[float, int, bytes]]
             for start in range(0, len(lines), MAX_BATCH_LINES):
                 yield [(line.at, line.stream.value, line.data) for line in lines[start : start + MAX_BATCH_LINES]]
         yield cursor
+
+
+class LogReadExecutor:
+    """A single thread shared by all log readers. The event loop gets an iteration to itself after each job.
+
+    With two busy threads, the loop would lose the GIL at each of its system calls.
+    """
+
+    def __init__(self, thread: Executor | None = None) -> None:
+        self._thread = thread or ThreadPoolExecutor(1, thread_name_prefix="logs")
+        self._lock = asyncio.Lock()
+
+    async def run(self, work: Callable[[], _T]) -> _T:
+        """Run `work` in the thread and return its result. It should take at most a millisecond or two."""
+        async with self._lock:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, work)
+
+    def submit(self, work: Callable[[], None]) -> None:
+        """Queue `work` after the job in progress, without waiting for it."""
+        self._thread.submit(work)

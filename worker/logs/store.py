@@ -19,10 +19,9 @@ from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
-from swarmpy.worker.logs.file import LogFile
+from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import LineSplitter, Stream
-from swarmpy.worker.logs.options import LogOptions, log_options
-from swarmpy.worker.logs.read_executor import LogReadExecutor
+from swarmpy.worker.logs.reader import LogReadExecutor
 from swarmpy.worker.logs.sending.drivers import FORWARDING_DRIVERS, LogDrivers
 from swarmpy.worker.logs.sending.sender import LogSender
 from swarmpy.worker.logs.sending.source import LogSource

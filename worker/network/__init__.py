@@ -5,6 +5,6 @@ links and tables that are named after the node's key. All names derive from task
 can find what exists and remove leftovers. It consumes endpoint updates (`kernel_sync`) and tells the data plane where
 to serve DNS. `lost_tasks` resets the connections to tasks on lost nodes.
 
-`wiring`, `view` and `resolver` are pure. `host_network` and `task_tables` modify the kernel from a single thread
+`wiring`, `view` and `attachment` are pure. `host_network` and `task_tables` modify the kernel from a single thread
 (`kernel_thread`), and are imported when the first task needs them.
 """

@@ -28,7 +28,14 @@ from swarmpy.model.endpoints import HostPort, PublishMode
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TaskNamespace
 from swarmpy.worker.network import task_liveness
-from swarmpy.worker.network.attachment import Attachment, make_attachment
+from swarmpy.worker.network.attachment import (
+    EMPTY_RESOLV_CONF,
+    Attachment,
+    ResolvConf,
+    make_attachment,
+    parse_resolv_conf,
+    task_resolv_conf,
+)
 from swarmpy.worker.network.connections import count_connections
 from swarmpy.worker.network.kernel_sync import KernelNetworkSync
 from swarmpy.worker.network.kernel_thread import NetworkThread
@@ -39,7 +46,6 @@ from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
 from swarmpy.worker.network.lost_tasks import LostTaskMonitor, TaskConnections
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
-from swarmpy.worker.network.resolver import EMPTY_RESOLV_CONF, ResolvConf, parse_resolv_conf, task_resolv_conf
 from swarmpy.worker.network.snapshot import PrivatePort, VipUpdate
 from swarmpy.worker.network.wiring import (
     TaskNetworkConfig,

@@ -8,7 +8,7 @@ from typing import Final
 from swarmpy.errors import invalid
 from swarmpy.model.spec import ContainerSpec
 from swarmpy.reasons import Reason
-from swarmpy.worker.oci.image import ImageDefaults
+from swarmpy.worker.oci.inputs import ImageDefaults
 
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INIT_TARGET: Final = "/sbin/docker-init"

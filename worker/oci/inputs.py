@@ -1,13 +1,52 @@
-"""Inputs to a container's OCI spec besides the task spec: node features, devices, mounts and namespaces."""
+"""Inputs to a container's OCI spec besides the task spec: image defaults, node features, devices and mounts."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig
 from swarmpy.model.kernel import CAPABILITIES
 from swarmpy.worker.oci.users import User
+
+
+class HealthDefaults(Protocol):
+    """An image's health check (`swarmpy.worker.image.config.HealthCheck`). 0 means unset."""
+
+    @property
+    def test(self) -> tuple[str, ...]: ...
+    @property
+    def interval_s(self) -> float: ...
+    @property
+    def timeout_s(self) -> float: ...
+    @property
+    def start_period_s(self) -> float: ...
+    @property
+    def start_interval_s(self) -> float: ...
+    @property
+    def retries(self) -> int: ...
+
+
+class ImageDefaults(Protocol):
+    """An image's config (`swarmpy.worker.image.config.ImageConfig`). None and empty values mean unset."""
+
+    @property
+    def user(self) -> str: ...
+    @property
+    def env(self) -> tuple[str, ...]: ...
+    @property
+    def entrypoint(self) -> tuple[str, ...] | None: ...
+    @property
+    def cmd(self) -> tuple[str, ...] | None: ...
+    @property
+    def working_dir(self) -> str: ...
+    @property
+    def volumes(self) -> tuple[str, ...]: ...
+    @property
+    def stop_signal(self) -> str: ...
+    @property
+    def healthcheck(self) -> HealthDefaults | None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,8 +11,7 @@ from swarmpy.model.spec import ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
 from swarmpy.worker.oci.capabilities import effective_capabilities, sort_capabilities
 from swarmpy.worker.oci.command import build_argv, resolve_workdir
-from swarmpy.worker.oci.image import ImageDefaults
-from swarmpy.worker.oci.inputs import NodeContainerFeatures, OciSpecInputs
+from swarmpy.worker.oci.inputs import ImageDefaults, NodeContainerFeatures, OciSpecInputs
 from swarmpy.worker.oci.limits import DEFAULT_SYSCTLS, build_resources, build_rlimits, device_nodes
 from swarmpy.worker.oci.mounts import build_mounts, masked_paths, read_only_paths, root_propagation
 from swarmpy.worker.oci.seccomp import convert_profile, default_profile

@@ -28,8 +28,7 @@ from swarmpy.worker.image.types import PullEvent
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.oci.command import resolve_command
 from swarmpy.worker.standalone import lifecycle, names, networks
-from swarmpy.worker.standalone.file_details import read_details, read_task_details
-from swarmpy.worker.standalone.list_cache import ContainerListCache
+from swarmpy.worker.standalone.container_cache import ContainerListCache, read_details, read_task_details
 from swarmpy.worker.standalone.manager import START_TIMEOUT_S, ContainerManager
 from swarmpy.worker.standalone.network_attacher import NetworkAttacher
 from swarmpy.worker.standalone.record import ContainerRecord

@@ -18,9 +18,8 @@ from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.health.checks import HealthCheckConfig, with_host_ports
-from swarmpy.worker.health.monitor import run_probe_loop
 from swarmpy.worker.health.port_wait import ListeningPortTracker
-from swarmpy.worker.health.probe import HealthCheckStateMachine, HealthCheckStatus, ProbeResult
+from swarmpy.worker.health.probe import HealthCheckStateMachine, HealthCheckStatus, ProbeResult, run_probe_loop
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.operations import TaskOperations
 from swarmpy.worker.task.state import Process

@@ -39,7 +39,7 @@ log = structlog.get_logger()
 
 
 class NetworkNamespaceAccess(Protocol):
-    """Access to network namespaces (see `swarmpy.worker.dataplane.namespaces`)."""
+    """Access to network namespaces (see `swarmpy.worker.dataplane.sockets`)."""
 
     def identity(self, path: Path) -> int | None:
         """Return a unique ID of the namespace pinned at `path`, or None if there is none."""

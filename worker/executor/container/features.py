@@ -1,22 +1,30 @@
-"""Detection of the container features that this node's kernel and installed programs support."""
+"""Detection of what this node offers to containers: kernel features, installed programs and host devices."""
 
 from __future__ import annotations
 
+import os
 import platform
 import re
 import resource
 import shutil
+import stat
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import precondition
 from swarmpy.linux import cgroup_support
+from swarmpy.model.spec import DeviceMapping, Isolation
 from swarmpy.worker.oci.capabilities import capabilities_from_mask
-from swarmpy.worker.oci.inputs import NodeContainerFeatures
+from swarmpy.worker.oci.inputs import Device, NodeContainerFeatures
 
 # Prefer static binaries: a dynamically linked one needs its libraries in the image.
 _INIT_BINARIES: Final = ("docker-init", "tini-static", "tini")
 _INIT_PACKAGE: Final = "tini"
+
+# Entries of /dev that each container has its own version of, including its console.
+_PER_CONTAINER_ENTRIES: Final = frozenset({"console", "fd", "mqueue", "ptmx", "pts", "shm"})
+_ALL_ACCESS: Final = "rwm"
 
 
 def detect_features(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("/sys")) -> NodeContainerFeatures:
@@ -62,3 +70,55 @@ def init_binary_path(features: NodeContainerFeatures) -> str:
             f"{', '.join(_INIT_BINARIES)})"
         )
     return features.init
+
+
+def find_devices(isolation: Isolation) -> tuple[Device, ...]:
+    """Return a container's requested devices, one per path. A privileged container gets all host devices.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION if a device does not exist on this node.
+    """
+    found = {device.path: device for device in _all_host_devices()} if isolation.privileged else {}
+    for mapping in isolation.devices:
+        found.update({device.path: device for device in _resolve_mapping(mapping)})
+    return tuple(found.values())
+
+
+def _all_host_devices() -> Iterator[Device]:
+    for entry in sorted(Path("/dev").iterdir()):
+        if entry.name not in _PER_CONTAINER_ENTRIES:
+            yield from _walk_devices(entry, str(entry), _ALL_ACCESS)
+
+
+def _resolve_mapping(mapping: DeviceMapping) -> list[Device]:
+    """Return the device or directory of devices that a mapping refers to. Its source may be a symlink."""
+    source, target = Path(os.path.realpath(mapping.source)), mapping.target or mapping.source
+    if not source.exists():
+        raise precondition(f"this node has no device {mapping.source}")
+    found = list(_walk_devices(source, target, mapping.access))
+    if not found:
+        raise precondition(f"{mapping.source} on this node is neither a device nor a directory that contains devices")
+    return found
+
+
+def _walk_devices(path: Path, target: str, access: str) -> Iterator[Device]:
+    """Yield the device at `path`, or all devices below it, skipping symlinks and entries that disappear."""
+    try:
+        info = path.lstat()
+        children = sorted(path.iterdir()) if stat.S_ISDIR(info.st_mode) else []
+    except OSError:
+        return
+    for entry in children:
+        yield from _walk_devices(entry, f"{target}/{entry.name}", access)
+    kind = "c" if stat.S_ISCHR(info.st_mode) else "b" if stat.S_ISBLK(info.st_mode) else ""
+    if kind:
+        yield Device(
+            path=target,
+            kind=kind,
+            major=os.major(info.st_rdev),
+            minor=os.minor(info.st_rdev),
+            mode=stat.S_IMODE(info.st_mode),
+            uid=info.st_uid,
+            gid=info.st_gid,
+            access=access,
+        )

@@ -24,8 +24,7 @@ from swarmpy.worker.executor.directories import disk_error
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.image.types import Image
 from swarmpy.worker.machine.transient_errors import read_record
-from swarmpy.worker.network.attachment import Attachment
-from swarmpy.worker.network.resolver import ResolvConf
+from swarmpy.worker.network.attachment import Attachment, ResolvConf
 from swarmpy.worker.oci.inputs import BindMountSpec
 
 _MODE: Final = 0o644

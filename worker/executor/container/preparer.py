@@ -23,8 +23,7 @@ from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.types import STOP_GRACE_LABEL, STOP_SIGNAL_LABEL, Container, Mount, RuncOptions
 from swarmpy.worker.executor.container.apparmor import DefaultAppArmorProfile, check_apparmor
 from swarmpy.worker.executor.container.chroot import sync_directory_modes
-from swarmpy.worker.executor.container.devices import find_devices
-from swarmpy.worker.executor.container.features import init_binary_path
+from swarmpy.worker.executor.container.features import find_devices, init_binary_path
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.links import link_env, link_host_entries
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer

@@ -28,14 +28,17 @@ from swarmpy.model.logs.receivers import (
 )
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.sending.connection import LogReceiverConnection, connect
-from swarmpy.worker.logs.sending.fluentd import fluentd_encoder
-from swarmpy.worker.logs.sending.gelf import gelf_encoder
-from swarmpy.worker.logs.sending.journald import SOCKET as JOURNAL
-from swarmpy.worker.logs.sending.journald import journal_encoder, require_journal
+from swarmpy.worker.logs.sending.encoders import JOURNAL_SOCKET as JOURNAL
+from swarmpy.worker.logs.sending.encoders import (
+    fluentd_encoder,
+    gelf_encoder,
+    journal_encoder,
+    require_journal,
+    syslog_encoder,
+)
 from swarmpy.worker.logs.sending.line_queue import LogLineQueue, LogQueueLimits, LogQueueTotals
 from swarmpy.worker.logs.sending.sender import LogDestination, LogSender, LogSendPolicy
 from swarmpy.worker.logs.sending.source import LogSource
-from swarmpy.worker.logs.sending.syslog import syslog_encoder
 
 if TYPE_CHECKING:
     from ssl import SSLContext

@@ -15,8 +15,8 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.containerd.api import events_pb2, metrics_v1_pb2, metrics_v2_pb2, task_events_pb2
 from swarmpy.worker.containerd.events import decode_event
 from swarmpy.worker.containerd.instance import NO_RECORD_MESSAGE, containerd_namespace, read_containerd_instance
-from swarmpy.worker.containerd.metrics import decode_metrics
 from swarmpy.worker.containerd.storage_driver import pick_driver
+from swarmpy.worker.containerd.tasks import decode_metrics
 from swarmpy.worker.containerd.transport import to_error, to_unix_time
 from swarmpy.worker.containerd.types import OtherEvent, TaskExit, TaskMetrics, TaskOOM
 from swarmpy.worker.volume.mount_syscalls import mounts_below

@@ -13,8 +13,14 @@ from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.model.node import Platform
 from swarmpy.model.spec import Mount, NetworkAttachment, Ulimit
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.executor.plan import ProcessLaunchParams, build_process_env, find_command, plan_process, port_env
-from swarmpy.worker.executor.users import resolve_identity
+from swarmpy.worker.executor.plan import (
+    ProcessLaunchParams,
+    build_process_env,
+    find_command,
+    plan_process,
+    port_env,
+    resolve_identity,
+)
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.templates import expand, expand_hostname
 from tests.support.dispatcher import service_version

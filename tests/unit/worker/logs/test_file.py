@@ -8,10 +8,9 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import LogDriver
-from swarmpy.worker.logs.file import LogFile
+from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.layouts import JSON, LOCAL, LogFileFormat
-from swarmpy.worker.logs.options import LogOptions, log_options
 from swarmpy.worker.logs.reader import LogCursor
 from tests.support.clock import FakeClock
 

@@ -14,9 +14,11 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.dns import wire
-from swarmpy.worker.dataplane.dns.forwarder import Forwarder, ForwardRequest, Upstream
-from swarmpy.worker.dataplane.dns.upstream import (
+from swarmpy.worker.dataplane.dns.forwarder import (
     DEMOTION_S,
+    Forwarder,
+    ForwardRequest,
+    Upstream,
     UpstreamResponseKind,
     UpstreamServerSelector,
     classify_response,

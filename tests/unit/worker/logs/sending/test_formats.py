@@ -14,10 +14,14 @@ import pytest
 from swarmpy.model.logs.long_lines import PART_BYTES
 from swarmpy.model.logs.receivers import TCP, TLS
 from swarmpy.worker.logs.format import LogLine, Stream
-from swarmpy.worker.logs.sending.fluentd import fluentd_encoder
-from swarmpy.worker.logs.sending.gelf import DATAGRAM_BYTES, gelf_encoder, split_chunks
+from swarmpy.worker.logs.sending.encoders import (
+    GELF_DATAGRAM_BYTES,
+    fluentd_encoder,
+    gelf_encoder,
+    split_chunks,
+    syslog_encoder,
+)
 from swarmpy.worker.logs.sending.source import LogSource
-from swarmpy.worker.logs.sending.syslog import syslog_encoder
 
 AT = 1_785_000_000.25
 ID = "3g2etuwz9vl38eyg46j3h6l9t"
@@ -87,7 +91,7 @@ def test_long_gelf_messages_are_chunked() -> None:
     datagrams = encode(LogLine(AT, Stream.STDOUT, b"x" * PART_BYTES))
     assert {d[:10] for d in datagrams} == {b"\x1e\x0f" + b"\x07" * 8}
     assert [tuple(d[10:12]) for d in datagrams] == [(number, 12) for number in range(12)]
-    assert max(map(len, datagrams)) <= DATAGRAM_BYTES
+    assert max(map(len, datagrams)) <= GELF_DATAGRAM_BYTES
     assert json.loads(b"".join(d[12:] for d in datagrams))["short_message"] == "x" * PART_BYTES
     assert split_chunks(b"x" * 1_000_000, random_bytes) == []
 

@@ -15,7 +15,7 @@ from swarmpy.model.logs.long_lines import PART_BYTES
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.sending.drivers import LogDrivers
-from swarmpy.worker.logs.sending.journald import encode_entry, field_name
+from swarmpy.worker.logs.sending.encoders import encode_entry, field_name
 from swarmpy.worker.logs.sending.source import LogSource
 from tests.support.clock import FakeClock
 

@@ -9,8 +9,7 @@ import pytest
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import DeviceMapping, Isolation
 from swarmpy.worker.executor.container.apparmor import check_apparmor
-from swarmpy.worker.executor.container.devices import find_devices
-from swarmpy.worker.executor.container.features import detect_features
+from swarmpy.worker.executor.container.features import detect_features, find_devices
 from swarmpy.worker.oci.inputs import Device
 
 

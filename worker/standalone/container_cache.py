@@ -1,4 +1,4 @@
-"""Cached reads of the container details that are stored in its files rather than in its record."""
+"""Caches that make listing containers cheap: their views and messages, and the details read from their files."""
 
 from __future__ import annotations
 
@@ -8,21 +8,61 @@ import time
 from collections import OrderedDict
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar, cast
 
+from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.errors import SwarmError
+from swarmpy.model.container import Container
 from swarmpy.model.spec import LogDriver
+from swarmpy.model.task import TaskStatus
+from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.files import ContainerFiles
+from swarmpy.worker.logs.file import log_options
 from swarmpy.worker.logs.layouts import JSON
-from swarmpy.worker.logs.options import log_options
 from swarmpy.worker.oci.command import resolve_command
-from swarmpy.worker.standalone.view import RuntimeDetails
+from swarmpy.worker.standalone.record import ContainerRecord
+from swarmpy.worker.standalone.view import RuntimeDetails, standalone_container_view
+
+MAX_LIST_ENTRIES: Final = 1024
+_T = TypeVar("_T")
 
 _MIN_CACHE_AGE_NS: Final = 1_000_000_000
 """File timestamps are coarse: two changes can have the same mtime, so newer files are not cached."""
-_MAX_CACHE_ENTRIES: Final = 1024
-_cache: Final[OrderedDict[str, tuple[object, RuntimeDetails]]] = OrderedDict()
+_MAX_DETAILS_ENTRIES: Final = 1024
+_details_cache: Final[OrderedDict[str, tuple[object, RuntimeDetails]]] = OrderedDict()
+
+
+class ContainerListCache:
+    """Caches standalone containers by id. Entries are checked against their inputs, so need no invalidation."""
+
+    def __init__(self) -> None:
+        self._views: OrderedDict[str, tuple[tuple[ContainerRecord, TaskStatus | None, RuntimeDetails], Container]] = (
+            OrderedDict()
+        )
+        self._messages: OrderedDict[str, tuple[Container, pb.Container]] = OrderedDict()
+
+    def get_view(self, record: ContainerRecord, status: TaskStatus | None, details: RuntimeDetails) -> Container:
+        """Return the API view of a standalone container, reusing the cached object if the arguments are unchanged."""
+        inputs = (record, status, details)
+        cached = self._views.get(record.id)
+        if cached is None or cached[0] != inputs:
+            cached = self._views[record.id] = inputs, standalone_container_view(*inputs)
+            _evict_oldest(self._views)
+        return cached[1]
+
+    def get_message(self, container: Container) -> pb.Container:
+        """Return a container's cached protobuf message. The caller must not modify it."""
+        cached = self._messages.get(container.id)
+        if cached is None or cached[0] is not container:
+            cached = self._messages[container.id] = container, cast(pb.Container, to_proto(container))
+            _evict_oldest(self._messages)
+        return cached[1]
+
+
+def _evict_oldest(cache: OrderedDict[str, _T]) -> None:
+    if len(cache) > MAX_LIST_ENTRIES:
+        cache.popitem(last=False)
 
 
 def read_details(driver: LogDriver, logs: Path) -> RuntimeDetails:
@@ -35,15 +75,15 @@ def read_details(driver: LogDriver, logs: Path) -> RuntimeDetails:
     # The image file is replaced, which changes the directory's mtime; attachment.json is written in place.
     mtimes_ns = _mtime_ns(f"{task}/container"), _mtime_ns(f"{task}/container/attachment.json")
     key = (driver, mtimes_ns, os.path.isdir(logs_path))  # noqa: PTH112 (a list asks it of each container)
-    cached = _cache.get(task)
+    cached = _details_cache.get(task)
     if cached is not None and cached[0] == key:
-        _cache.move_to_end(task)
+        _details_cache.move_to_end(task)
         return cached[1]
     details = _read(driver, logs)
     if time.time_ns() - max(mtimes_ns) > _MIN_CACHE_AGE_NS:
-        _cache[task] = key, details
-        if len(_cache) > _MAX_CACHE_ENTRIES:
-            _cache.popitem(last=False)
+        _details_cache[task] = key, details
+        if len(_details_cache) > _MAX_DETAILS_ENTRIES:
+            _details_cache.popitem(last=False)
     return details
 
 

@@ -1,15 +1,30 @@
-"""Container details reflect the current contents of its files."""
+"""Caches that make listing containers cheap: their views and messages, and the details read from their files."""
 
 from __future__ import annotations
 
 import os
 from pathlib import Path
 
+import msgspec
+
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.network.attachment import Attachment
-from swarmpy.worker.standalone.file_details import read_details
+from swarmpy.worker.standalone.container_cache import ContainerListCache, read_details
+from swarmpy.worker.standalone.view import RuntimeDetails
 from tests.support.containers import image
+from tests.unit.worker.standalone.test_lifecycle import record
+
+
+def test_only_changed_containers_are_rebuilt() -> None:
+    shown, one, seen = ContainerListCache(), record(), RuntimeDetails(log_path="/logs")
+    first = shown.get_view(one, None, seen)
+    message = shown.get_message(first)
+    assert shown.get_view(msgspec.structs.replace(one), None, seen) is first
+    assert shown.get_message(first) is message
+    renamed = shown.get_view(msgspec.structs.replace(one, name="other"), None, seen)
+    assert (renamed.name, shown.get_message(renamed).name) == ("other", "other")
+    assert shown.get_view(one, None, RuntimeDetails(log_path="/elsewhere")).log_path == "/elsewhere"
 
 
 def test_address_is_from_the_current_run(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.model.spec import ContainerSpec
-from swarmpy.worker.network.resolver import ResolvConf, parse_resolv_conf, task_resolv_conf
+from swarmpy.worker.network.attachment import ResolvConf, parse_resolv_conf, task_resolv_conf
 
 TEXT = """
 # made by hand
