@@ -8,8 +8,8 @@ to the user port. It takes and returns `swarmpy.model` structs; protobuf message
         written = await client.services.create(spec)
         await client.converge(written.service)
 
-`BlockingClient` runs the same coroutines for programs without an event loop. The public API is listed in `__all__` and
-documented in docs/client.md.
+`BlockingClient` runs the same coroutines for programs without an event loop. "API stability" in docs/client.md says
+which names are public.
 """
 
 from __future__ import annotations

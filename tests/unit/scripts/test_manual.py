@@ -25,6 +25,12 @@ def test_home_page_links_to_every_page():
     assert [page for page in PAGES if f"]({page})" not in home] == []
 
 
+def test_home_page_groups_the_pages_as_the_navigation_does():
+    home = re.findall(r"^(?:#{2,3} (.+)|\| \[.*?\]\((.*?)\))", (site.ROOT / site.HOME).read_text(), re.MULTILINE)
+    navigation = (site.ROOT / "mkdocs.yml").read_text().partition("  - Project:")[0]
+    assert home == re.findall(r"^ +- (?:(\w[\w ]*):|(\S+\.md))$", navigation, re.MULTILINE)
+
+
 def test_navigation_lists_every_page():
     navigation = (site.ROOT / "mkdocs.yml").read_text()
     assert [page for page in PAGES if f" {page}\n" not in navigation] == []
