@@ -16,6 +16,7 @@ from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL, TaskSpec
 from tests.support.clock import settle
 from tests.support.dispatcher_harness import run_dispatcher
+from tests.support.steps import count_steps
 from tests.support.store import put, running_store
 
 
@@ -37,9 +38,16 @@ async def test_workers_learn_whether_the_stack_has_a_deployer(view: StoreView, s
     assert TaskTemplateCache().get(view, row).message.has_deployer is expected
 
 
-async def test_message_is_cached_until_its_row_changes(view: StoreView) -> None:
+async def test_a_cached_version_costs_no_conversion(view: StoreView) -> None:
     templates, row = TaskTemplateCache(), version(1)
-    assert templates.get(view, row).message is templates.get(view, row).message
+    first_steps = count_steps(lambda: templates.get(view, row), limit=10**6)
+    count_steps(lambda: templates.get(view, row), limit=first_steps // 5)
+    assert templates.get(view, row).message.name == "web"
+
+
+async def test_a_changed_row_replaces_its_cached_message(view: StoreView) -> None:
+    templates, row = TaskTemplateCache(), version(1)
+    assert templates.get(view, row).message.name == "web"
     assert templates.get(view, msgspec.structs.replace(row, name="shop")).message.name == "shop"
 
 
