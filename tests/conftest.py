@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
 import importlib
@@ -9,7 +10,7 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 from scripts.cluster.fork_server import import_project
 from scripts.cluster.forks import shared_server
 from scripts.cluster.sandbox import isolated_run
+from tests.support.clock import IdleAwareLoop
 from tests.support.needs_plugin import NeedsPlugin
 
 ROOT: Final = Path(__file__).parent.parent
@@ -70,6 +72,11 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(NeedsPlugin(programs))
     if config.getoption("dist", "no") != "no":
         stack.enter_context(shared_server())
+
+
+def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
+    """Run coroutine tests on a loop that supports `settle()`."""
+    return {"asyncio": IdleAwareLoop}
 
 
 def trust_checkout() -> None:

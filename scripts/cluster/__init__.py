@@ -13,7 +13,7 @@ from __future__ import annotations
 from scripts.cluster.cluster import Cluster
 from scripts.cluster.network import Localhost, LoopbackBlock, Namespaces, Network, can_make_namespaces
 from scripts.cluster.node import ROOT, STOP_TASKS, Node, NodeLocation
-from scripts.cluster.polling import until
+from scripts.cluster.polling import blocking_until, until
 
 __all__ = [
     "ROOT",
@@ -25,6 +25,7 @@ __all__ = [
     "Network",
     "Node",
     "NodeLocation",
+    "blocking_until",
     "can_make_namespaces",
     "until",
 ]

@@ -21,7 +21,7 @@ from typing import Any, Final
 from scripts.cluster import command_line, processes
 from scripts.cluster.command_line import Output
 from scripts.cluster.forks import ForkedProcess
-from scripts.cluster.polling import until
+from scripts.cluster.polling import blocking_until, until
 from scripts.cluster.release import python_for
 from scripts.cluster.sandbox import NO_DOCKER_HUB
 from swarmpy.client import Client
@@ -260,7 +260,7 @@ class Node:
         if process == "swarmpyd" and self.daemon is not None:
             self.daemon.wait(STOP_TIMEOUT_S)
         else:
-            processes.wait_for(lambda: not processes.is_running(pid), f"{process} of {self.name} is dead")
+            blocking_until(lambda: not processes.is_running(pid), what=f"{process} of {self.name} is dead")
         return pid
 
     def power_off(self) -> None:
@@ -271,7 +271,7 @@ class Node:
         processes.kill_all(self._cgroup_pids)  # containers, which have neither the node's mark nor its directories
         for top in self.cgroups():
             for directory in (*sorted(filter(Path.is_dir, top.rglob("*")), reverse=True), top):
-                processes.wait_for(partial(_try_remove_cgroup, directory), f"{directory} is empty")
+                blocking_until(partial(_try_remove_cgroup, directory), what=f"{directory} is empty")
 
     def freeze(self, process: str = "") -> None:
         """Suspend one process, or the whole node, with SIGSTOP to simulate an overloaded machine. `thaw` resumes it."""

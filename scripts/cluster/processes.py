@@ -6,12 +6,11 @@ import contextlib
 import json
 import os
 import signal
-import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
-from scripts.cluster.polling import poll_intervals
+from scripts.cluster.polling import blocking_until
 from swarmpy.linux import proc
 
 MARK_VARIABLE: Final = "SWARMPY_CLUSTER_MARK"
@@ -21,7 +20,6 @@ PROCESSES: Final = ("taskhost", "dataplane", "worker", "manager", "containerd", 
 # These identify a node's processes by their command lines, regardless of who started them.
 MODULES: Final = frozenset({b"swarmpy.daemon", b"swarmpy.worker", b"swarmpy.worker.dataplane", b"swarmpy.manager"})
 SCRIPTS: Final = (b"/swarmpyd", b"/daemon/lean.py", b"/taskhost/__main__.py")
-EXIT_TIMEOUT_S: Final = 60.0
 _KTHREADD: Final = 2
 
 
@@ -90,19 +88,7 @@ def kill_all(find: Callable[[], list[int]]) -> None:
         send_signal(pids, signal.SIGKILL)
         return not pids
 
-    wait_for(none_left, "everything is killed")
-
-
-def wait_for(condition: Callable[[], bool], what: str) -> None:
-    """Block until `condition` is true. Raises TimeoutError after `EXIT_TIMEOUT_S`."""
-    end_s = time.monotonic() + EXIT_TIMEOUT_S
-    for pause_s in poll_intervals():
-        if condition():
-            return
-        if time.monotonic() > end_s:
-            break
-        time.sleep(pause_s)
-    raise TimeoutError(f"timed out after {EXIT_TIMEOUT_S:g} s waiting until {what}")
+    blocking_until(none_left, what="everything is killed")
 
 
 def read_command_line(pid: int) -> str:

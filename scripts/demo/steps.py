@@ -8,14 +8,13 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from scripts.cluster import Node
+from scripts.cluster import Node, blocking_until
 from scripts.demo.terminal import DemoError, Terminal, check
 
 MANAGERS: Final = 3
 WORKERS: Final = 2
 TIMEOUT_S: Final = 20.0
 LOAD_WARM_UP_S: Final = 0.5
-POLL_INTERVAL_S: Final = 0.05
 SHOP_OFFSET: Final = 10
 
 
@@ -47,10 +46,12 @@ class Demo:
         self.terminal.narrate("The first node initializes the swarm. Two more join with the manager token ...")
         self.terminal.run(f"swarmpy swarm init --advertise-addr {first.address} --dispatcher-heartbeat 1s")
         self._join("manager", self.nodes[1:MANAGERS])
-        self.until(lambda: self.managers() == ["Leader", "Reachable", "Reachable"], "one leader and two followers")
+        self.check_eventually(
+            lambda: self.managers() == ["Leader", "Reachable", "Reachable"], "one leader and two followers"
+        )
         self.terminal.narrate("... and two with the worker token.")
         self._join("worker", self.nodes[MANAGERS:])
-        self.until(
+        self.check_eventually(
             lambda: self.terminal.capture("swarmpy node ls").count("Ready") == len(self.nodes),
             f"{len(self.nodes)} nodes are Ready",
         )
@@ -108,7 +109,7 @@ class Demo:
         victim, pid = next(row.split()[:2] for row in rows.splitlines() if "Running" in row)
         killed_s = time.monotonic()
         self.terminal.run(f"kill -9 {pid}")
-        self.until(
+        self.check_eventually(
             lambda: self.replicas("web") == "3/3" and victim not in self.running("web"), "the replica was replaced"
         )
         self.terminal.note(f"took {time.monotonic() - killed_s:.2f} s")
@@ -117,7 +118,7 @@ class Demo:
     def scale(self) -> None:
         self.terminal.narrate("Scale from three replicas to six.")
         self.terminal.run("swarmpy service scale --detach web=6")
-        self.until(lambda: self.replicas("web") == "6/6", "six replicas are running")
+        self.check_eventually(lambda: self.replicas("web") == "6/6", "six replicas are running")
 
     def kill_leader(self) -> None:
         """Kill the leader's whole node, then restart it."""
@@ -133,12 +134,14 @@ class Demo:
             self.terminal.show_command(f"kill -9 {' '.join(map(str, sorted(lost.processes())))}")
             killed_s = time.monotonic()
             lost.power_off()
-            self.until(
+            self.check_eventually(
                 lambda: self.leader(cli) not in ("", f"{lost.address}:2377"), "another manager was elected leader"
             )
             self.terminal.note(f"took {time.monotonic() - killed_s:.2f} s")
-            self.until(lambda: self.state(cli, lost) == "Down Unreachable", "the node is marked Down")
-            self.until(lambda: self.replicas("web", cli) == "6/6", "its replicas were rescheduled on other nodes")
+            self.check_eventually(lambda: self.state(cli, lost) == "Down Unreachable", "the node is marked Down")
+            self.check_eventually(
+                lambda: self.replicas("web", cli) == "6/6", "its replicas were rescheduled on other nodes"
+            )
             self.terminal.run(f"{cli} node ls")
         finally:
             counted = self.terminal.finish(load)
@@ -151,7 +154,7 @@ class Demo:
         self.terminal.narrate("Restart the node; it rejoins as a follower.")
         lost.start()
         self.terminal.show_command(self.daemon_command(lost))
-        self.until(lambda: self.state(cli, lost) == "Ready Reachable", f"{lost.name} is a manager again")
+        self.check_eventually(lambda: self.state(cli, lost) == "Ready Reachable", f"{lost.name} is a manager again")
         self.terminal.run("swarmpy node ls")
 
     def update(self) -> None:
@@ -181,7 +184,7 @@ class Demo:
         finally:
             self.terminal.finish(load)
         check("rolled back to version 2" in printed, "the release was rolled back")
-        self.until(
+        self.check_eventually(
             lambda: set(self.running("web").split()) == before, "the canary is gone, and no other task was touched"
         )
         self.terminal.run("swarmpy service history web")
@@ -207,7 +210,9 @@ class Demo:
         root = self.nodes[0].state_dir.parent / "root.pem"
         self.terminal.run(f"swarmpy swarm update --route-http-port {http_port} --route-https-port {https_port}")
         self.terminal.run("swarmpy service update --detach --route-add web.test:8000 --tls internal web")
-        self.until(lambda: " valid " in self.terminal.capture("swarmpy route ls"), "the certificate was issued")
+        self.check_eventually(
+            lambda: " valid " in self.terminal.capture("swarmpy route ls"), "the certificate was issued"
+        )
         self.terminal.run("swarmpy route ls")
         self.terminal.run(f"swarmpy route ca > {root}")
         for node in (self.nodes[0], self.nodes[-1]):
@@ -224,7 +229,9 @@ class Demo:
         self.terminal.run("swarmpy stack rm shop")
         self.terminal.run("swarmpy service rm web")
         self.terminal.run("swarmpy config rm greeting")
-        self.until(lambda: not self.terminal.capture("swarmpy service ls -q").strip(), "all services are removed")
+        self.check_eventually(
+            lambda: not self.terminal.capture("swarmpy service ls -q").strip(), "all services are removed"
+        )
 
     def dns_address(self) -> str:
         found = re.search(r"^ *DNS: (\S+)$", self.terminal.capture("swarmpy info"), re.MULTILINE)
@@ -257,10 +264,9 @@ class Demo:
     def running(self, service: str) -> str:
         return self.terminal.capture(f"swarmpy service ps {service} --no-trunc -q -f desired-state=running")
 
-    def until(self, condition: Callable[[], bool], what: str) -> None:
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while not condition():
-            if time.monotonic() > deadline_s:
-                raise DemoError(f"timed out after {TIMEOUT_S:g} s waiting for: {what}")
-            time.sleep(POLL_INTERVAL_S)
+    def check_eventually(self, condition: Callable[[], bool], what: str) -> None:
+        try:
+            blocking_until(condition, what=what, deadline_s=TIMEOUT_S)
+        except TimeoutError as error:
+            raise DemoError(str(error)) from error
         check(True, what)

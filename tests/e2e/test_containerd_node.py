@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
+from scripts.cluster import blocking_until
 from scripts.cluster.processes import is_running
 from swarmpy.errors import SwarmError
 from swarmpy.worker.containerd.client import ContainerdConnection
@@ -15,7 +16,7 @@ from swarmpy.worker.containerd.instance import read_containerd_instance
 from swarmpy.worker.containerd.storage_driver import choose_driver
 from swarmpy.worker.containerd.types import Event, ProcessStatus, TaskExit
 from tests.support.container_node import ContainerNode, kill_hard
-from tests.support.node_process import TIMEOUT_S, NodeProcess, until
+from tests.support.node_process import TIMEOUT_S, NodeProcess
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 
@@ -58,7 +59,7 @@ async def test_containers_outlive_a_killed_containerd(node: ContainerNode) -> No
             end = await first_exit(events)
         assert (end.container_id, end.exec_id, end.pid, end.status) == ("one", "", pid, 7)
         assert (await client.tasks.delete("one")).status == 7
-        until(lambda: not node.shims(), what="the shim is gone")
+        blocking_until(lambda: not node.shims(), what="the shim is gone")
 
 
 async def first_exit(events: AsyncIterator[Event]) -> TaskExit:
@@ -73,7 +74,7 @@ async def test_exit_while_containerd_is_down_is_reported_later(node: ContainerNo
         pid = await running(node, client)
         os.kill(node.pid("containerd"), signal.SIGSTOP)
         kill_hard(pid)
-        until(lambda: not is_running(pid), what="the container is dead")
+        blocking_until(lambda: not is_running(pid), what="the container is dead")
         node.kill("containerd")
         await client.wait_until_serving(TIMEOUT_S)
         assert (await client.tasks.wait("one")).status == 128 + signal.SIGKILL
@@ -116,7 +117,7 @@ async def test_changed_settings_restart_containerd_but_no_container(node: Contai
         node.daemon.wait(TIMEOUT_S)
         (node.state / "node.toml").write_text('[storage]\ndriver = "overlayfs"\noptions.upperdir_label = true\n')
         node.start()
-        until(lambda: not is_running(before), what="the former containerd is gone")
+        blocking_until(lambda: not is_running(before), what="the former containerd is gone")
         await client.wait_until_serving(TIMEOUT_S)
         assert (await client.tasks.get("one")).pid == pid
 

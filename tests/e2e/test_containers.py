@@ -13,13 +13,14 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.model.endpoints import HostPort, PublishMode, ServicePort
 from swarmpy.model.spec import Healthcheck, Isolation, Mount, Resources, Ulimit
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
-from tests.support.container_rig import ADDRESS, ContainerRig, RigWorker, until
+from tests.support.container_rig import ADDRESS, ContainerRig, RigWorker
 from tests.support.container_tasks import task
 from tests.support.images import Entry, busybox_image, directory
 from tests.support.ports import free_port
@@ -97,7 +98,7 @@ async def test_published_port_is_forwarded_to_the_container(worker: RigWorker) -
     worker.put(task("one", SERVE, ports=(80,)))
     status = await worker.wait_for_state("one", RUNNING)
     [port] = status.host_ports
-    await until(lambda: worker.runner.statuses["one"].ready, "it is ready")
+    await until(lambda: worker.runner.statuses["one"].ready, what="it is ready")
     assert await fetch(f"http://{ADDRESS}:{port.port}/index.html") == b"hello\n"
 
 
@@ -113,16 +114,16 @@ async def test_host_mode_port_is_forwarded_from_the_requested_address(worker: Ri
 
     first = task("one", SERVE, ports=ports[:1])
     worker.put(first)
-    await until(lambda: status("one").ready, "it is ready")
+    await until(lambda: status("one").ready, what="it is ready")
     assert status("one").host_ports == (HostPort(target=80, port=number, address="127.0.0.9"),)
     assert await fetch(f"http://127.0.0.9:{number}/index.html") == b"hello\n"
     with pytest.raises(OSError, match="refused"):
         await fetch(f"http://{ADDRESS}:{number}/index.html")
 
     worker.put(task("two", SERVE, ports=ports[1:]))
-    await until(lambda: "another task here still has it" in status("two").not_ready_reason, "the second one waits")
+    await until(lambda: "another task here still has it" in status("two").not_ready_reason, what="the second one waits")
     worker.stop(first)
-    await until(lambda: status("two").ready, "the second one has the port")
+    await until(lambda: status("two").ready, what="the second one has the port")
     for address, port in (("127.0.0.9", number), (ADDRESS, number), (ADDRESS, other)):
         assert await fetch(f"http://{address}:{port}/index.html") == b"hello\n"
 
@@ -130,7 +131,7 @@ async def test_host_mode_port_is_forwarded_from_the_requested_address(worker: Ri
 async def test_dns_is_served_for_the_containers_lifetime(worker: RigWorker) -> None:
     worker.put(task("asks", ("sh", "-c", "cat /etc/resolv.conf; sleep 1000")))
     await worker.wait_for_state("asks", RUNNING)
-    await until(lambda: "nameserver 127.0.0.11" in worker.log("asks"), "it has said whom it asks")
+    await until(lambda: "nameserver 127.0.0.11" in worker.log("asks"), what="it has said whom it asks")
     assert worker.names.served["asks"].netns.endswith("/asks")
     worker.remove("asks")
     await worker.wait_until_removed("asks")
@@ -277,7 +278,7 @@ async def test_stop_signals_of_spec_and_image(worker: RigWorker) -> None:
     worker.put(two := task("two", trap, image="seeded:1"))
     for task_id in ("one", "two"):
         await worker.wait_for_state(task_id, RUNNING)
-        await until(lambda i=task_id: "up" in worker.log(i), "its trap is set")  # type: ignore[misc]  # bound at once
+        await until(lambda i=task_id: "up" in worker.log(i), what="its trap is set")  # type: ignore[misc]  # bound at once
     worker.stop(one)
     worker.stop(two)
     assert (await worker.wait_for_state("one", SHUTDOWN)).exit_code == 7
@@ -307,7 +308,7 @@ async def test_http_check_probes_the_container_directly(worker: RigWorker) -> No
     check = Healthcheck(test=("HTTP", ":80/index.html"), interval_s=1.0)
     worker.put(task("asked", SERVE, readiness=check))
     await worker.wait_for_state("asked", RUNNING)
-    await until(lambda: worker.runner.statuses["asked"].ready, "it is ready")
+    await until(lambda: worker.runner.statuses["asked"].ready, what="it is ready")
 
 
 async def test_networks_host_and_none(worker: RigWorker) -> None:

@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.linux import proc
 from swarmpy.model.states import TaskState
 from swarmpy.worker.containerd.instance import containerd_namespace
-from tests.support.container_rig import TIMEOUT_S, ContainerRig, until
+from tests.support.container_rig import TIMEOUT_S, ContainerRig
 from tests.support.container_tasks import task
 from tests.support.programs import ChildProcess
 
@@ -38,8 +39,8 @@ async def end(pid: int) -> None:
             os.kill(pid, signal.SIGUSR1)  # each time: on a busy machine the shell was seen to miss one
         return not is_alive(pid)
 
-    await until(listens, "it catches the signal")
-    await until(has_ended, "it has ended")
+    await until(listens, what="it catches the signal")
+    await until(has_ended, what="it has ended")
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +63,7 @@ class WorkerProcess(ChildProcess):
         super().__init__("container_child", str(rig.state), str(rig.containerd.socket), rig.key)
         self.states: dict[str, str] = {}
 
-    async def until(self, task_id: str, *states: str) -> str:
+    async def read_until(self, task_id: str, *states: str) -> str:
         """Read on until a task is in one of the states."""
         async with asyncio.timeout(TIMEOUT_S):
             while self.states.get(task_id) not in states:
@@ -92,7 +93,7 @@ def is_alive(pid: int) -> bool:
 async def test_container_outlives_its_worker_and_is_adopted(rig: ContainerRig) -> None:
     with WorkerProcess(rig) as first:
         first.send_line("put one")
-        await first.until("one", "RUNNING")
+        await first.read_until("one", "RUNNING")
         first.kill()
     async with rig.worker() as worker:
         status = await worker.wait_for_state("one", RUNNING)
@@ -115,19 +116,19 @@ async def test_exit_without_a_worker_is_reported_by_the_next_worker(rig: Contain
 async def test_worker_killed_during_container_start(rig: ContainerRig, delay_ms: int) -> None:
     with WorkerProcess(rig) as first:
         first.send_line("put one")
-        await first.until("one", "ACCEPTED", "PREPARING", "READY", "STARTING", "RUNNING")
+        await first.read_until("one", "ACCEPTED", "PREPARING", "READY", "STARTING", "RUNNING")
         await asyncio.sleep(delay_ms / 1000)  # the moment of the kill, which is what differs
         first.kill()
     with WorkerProcess(rig) as second:
         second.send_line("put one")
-        await second.until("one", "RUNNING")
+        await second.read_until("one", "RUNNING")
 
 
 @pytest.mark.parametrize("delay_ms", range(0, 120, 20))
 async def test_worker_killed_during_container_removal(rig: ContainerRig, delay_ms: int) -> None:
     with WorkerProcess(rig) as first:
         first.send_line("put one")
-        await first.until("one", "RUNNING")
+        await first.read_until("one", "RUNNING")
         first.send_line("remove one")
         await asyncio.sleep(delay_ms / 1000)  # the moment of the kill, which is what differs
         first.kill()
@@ -137,7 +138,7 @@ async def test_a_killed_shim_is_an_exit_and_leaves_nothing(rig: ContainerRig) ->
     async with rig.worker() as worker:
         worker.put(task("one", FOREVER, ports=(80,)))
         pid = (await worker.wait_for_state("one", RUNNING)).pid
-        [shim] = await until(lambda: shims(rig), "its shim")
+        [shim] = await until(lambda: shims(rig), what="its shim")
         os.kill(shim, signal.SIGKILL)
         status = await worker.wait_for_state("one", FAILED)
         assert status.error
@@ -150,7 +151,7 @@ async def test_a_shim_killed_while_containerd_is_dead(rig: ContainerRig) -> None
     async with rig.worker() as worker:
         worker.put(task("one", FOREVER))
         pid = (await worker.wait_for_state("one", RUNNING)).pid
-        [shim] = await until(lambda: shims(rig), "its shim")
+        [shim] = await until(lambda: shims(rig), what="its shim")
         rig.containerd.kill()
         os.kill(shim, signal.SIGKILL)
         rig.containerd.start()
@@ -178,7 +179,7 @@ async def test_start_waits_while_containerd_is_down(rig: ContainerRig) -> None:
     async with rig.worker() as worker:
         rig.containerd.kill()
         worker.put(task("one", FOREVER))
-        await until(lambda: worker.runner.statuses["one"].not_ready_reason, "it waits")
+        await until(lambda: worker.runner.statuses["one"].not_ready_reason, what="it waits")
         rig.containerd.start()
         await worker.wait_for_state("one", RUNNING)
 

@@ -15,11 +15,12 @@ from pathlib import Path
 import dnslib
 import pytest
 
+from scripts.cluster import until
 from scripts.cluster.processes import is_running
 from swarmpy.linux import proc
 from swarmpy.model.endpoints import ENCODER, AppProtocol, EndpointsUpdate, ServicePort
 from swarmpy.worker.dataplane import store
-from tests.support.balancer import BackendServers, close_connection, eventually
+from tests.support.balancer import BackendServers, close_connection
 from tests.support.dataplane import service, task
 from tests.support.dataplane_process import ADDRESS, TIMEOUT_S, DataPlaneProcess, apply_update, connect_dataplane
 from tests.support.http_peers import named_backend, read_response
@@ -90,10 +91,7 @@ async def listening(port: int) -> None:
         await close_connection(writer)
         return True
 
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not await accepts():
-        assert time.monotonic() < deadline_s, f"nobody listens on {ADDRESS}:{port}"
-        await asyncio.sleep(0.02)
+    await until(accepts, what=f"{ADDRESS}:{port} accepts connections")
 
 
 async def fetch(address: str, port: int) -> bytes:
@@ -145,7 +143,7 @@ async def test_killed_data_plane_serves_saved_state_before_worker_connects(proce
         assert ask(process.dns_port, "_http._tcp.web.swarm", "SRV") == [f"0 0 {host_port} 1.web.swarm."]
         assert ask_tcp(process.dns_port, "web.swarm", count=300) == [vip] * 300
         assert await fetch(ADDRESS, published) == await fetch(vip, 8088) == b"hello"
-        await eventually(lambda: bool(store.load(saved).asked), deadline_s=TIMEOUT_S)  # which came last
+        await until(lambda: bool(store.load(saved).asked), deadline_s=TIMEOUT_S)  # which came last
         assert process.stop(signal.SIGKILL) == -signal.SIGKILL
         await client.close()
         process.start()
@@ -216,7 +214,7 @@ async def test_load_balancer_child_exits_with_the_data_plane(process: DataPlaneP
                 await asyncio.sleep(0.02)
         await worker.close()
     assert process.stop(number) == (0 if number is signal.SIGTERM else -number)
-    await eventually(lambda: not is_running(child), deadline_s=TIMEOUT_S)
+    await until(lambda: not is_running(child), deadline_s=TIMEOUT_S)
 
 
 def has_client(pid: int, port: int) -> bool:
@@ -315,7 +313,7 @@ async def test_restart_drops_no_requests_on_keep_alive_connections() -> None:
 
     async def more(count: int) -> None:
         goal = answered + count
-        await eventually(lambda: answered >= goal, deadline_s=TIMEOUT_S)
+        await until(lambda: answered >= goal, deadline_s=TIMEOUT_S)
 
     with NodeProcess(dataplane=command) as node:
         balance_by_two(node.state)
@@ -343,7 +341,7 @@ async def restarted(node: NodeProcess) -> None:
     before = node.pid("dataplane")
     with node.supervisor() as supervisor:
         supervisor.restart("dataplane")
-    await eventually(lambda: pid_of(node) not in (0, before), deadline_s=TIMEOUT_S)
+    await until(lambda: pid_of(node) not in (0, before), deadline_s=TIMEOUT_S)
     await (await connect_dataplane(node.state / "run" / "dataplane.sock")).close()
 
 

@@ -9,9 +9,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from scripts.cluster import Cluster, Node
+from scripts.cluster import Cluster, Node, until
 from swarmpy.model.states import NodeRole
-from tests.support.balancer import eventually
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import (
     manager_statuses,
@@ -121,7 +120,7 @@ async def test_the_tasks_of_a_removed_node_stop(cluster: Cluster) -> None:
     await cluster.manager.cli("service", "create", "--name", "there", *there)
     assert len(worker.processes()) == without_tasks + 1
     await cluster.manager.cli("node", "rm", "--force", worker.name)
-    await eventually(lambda: len(worker.processes()) == without_tasks, deadline_s=60.0)
+    await until(lambda: len(worker.processes()) == without_tasks, deadline_s=60.0)
     assert "this node was removed from the cluster" in (await worker.cli("info")).out
     await cluster.manager.cli("service", "rm", "there")
     await worker.cli("swarm", "leave", "--force")

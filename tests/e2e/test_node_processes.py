@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import blocking_until
 from scripts.cluster.processes import is_running
 from swarmpy.linux import proc
-from tests.support.node_process import NodeProcess, until
+from tests.support.node_process import NodeProcess
 
 pytestmark = pytest.mark.e2e
 
@@ -49,8 +50,8 @@ def test_tasks_survive_kills_in_every_order(node: NodeProcess, order: tuple[str,
         node.kill(name)
     if "supervisor" in order:
         node.start()
-    until(lambda: node.process("worker")["state"] == "running")
-    until(lambda: set(node_tasks(node)) == set(before), what="the task host knows its tasks")
+    blocking_until(lambda: node.process("worker")["state"] == "running")
+    blocking_until(lambda: set(node_tasks(node)) == set(before), what="the task host knows its tasks")
 
     rows = node_tasks(node)
     assert {task_id: (row["pid"], row["start_time"]) for task_id, row in rows.items()} == before
@@ -70,7 +71,7 @@ def test_tasks_survive_kills_in_every_order(node: NodeProcess, order: tuple[str,
     with node.taskhost() as lines:
         assert lines.call(op="signal", id="family", signal=15) == {"ok": True, "delivered": True}
     node.wait_for_exit("family")
-    until(lambda: not group_of(family), what="the whole group is gone")
+    blocking_until(lambda: not group_of(family), what="the whole group is gone")
 
 
 def node_tasks(node: NodeProcess) -> dict[str, dict[str, object]]:
@@ -96,7 +97,7 @@ def test_an_exit_while_the_task_host_is_dead_is_kept(node: NodeProcess) -> None:
     os.kill(node.pid("supervisor"), signal.SIGSTOP)
     node.kill("taskhost")
     go.touch()
-    until(lambda: not is_running(pid))
+    blocking_until(lambda: not is_running(pid))
     os.kill(node.pid("supervisor"), signal.SIGCONT)
 
     row = node.wait_for_exit("seven")
@@ -116,13 +117,13 @@ def test_exit_while_both_are_dead_is_recorded_or_marked_lost(node: NodeProcess) 
     node.kill("supervisor")
     node.kill("taskhost")
     go.touch()
-    until(lambda: not is_running(pid))
+    blocking_until(lambda: not is_running(pid))
     node.start()
 
     row = node.wait_for_exit("seven")
     # Whoever adopted it may not have reaped it yet, in which case the kernel still tells.
     assert (row["status"], row["lost"]) in ((None, True), (7 << 8, False))
-    until(lambda: not group_of(pid), what="what it left in its group is gone")
+    blocking_until(lambda: not group_of(pid), what="what it left in its group is gone")
 
 
 def test_supervisor_restart_keeps_its_children(node: NodeProcess) -> None:
@@ -133,7 +134,7 @@ def test_supervisor_restart_keeps_its_children(node: NodeProcess) -> None:
     assert all(node.process(name)["restarts"] == 0 for name in pids)
     # It watches what it adopted.
     node.kill("worker")
-    until(lambda: node.process("worker")["state"] == "running" and node.pid("worker") != pids["worker"])
+    blocking_until(lambda: node.process("worker")["state"] == "running" and node.pid("worker") != pids["worker"])
 
 
 def test_changed_options_restart_children_except_the_task_host(node: NodeProcess) -> None:
@@ -141,7 +142,7 @@ def test_changed_options_restart_children_except_the_task_host(node: NodeProcess
     node.kill("supervisor")
     node.options = ("--data-addr", "127.0.0.2")
     node.start()
-    until(lambda: node.process("worker")["pid"] not in (None, pids["worker"]))
+    blocking_until(lambda: node.process("worker")["pid"] not in (None, pids["worker"]))
     assert node.pid("taskhost") == pids["taskhost"]
     with node.supervisor() as client:
         assert client.status()["node"]["data_addr"] == "127.0.0.2"
@@ -183,7 +184,7 @@ def test_shutdown_with_tasks_leaves_nothing(node: NodeProcess, kills: tuple[str,
         client.shutdown(tasks=True)
     assert node.daemon is not None
     assert node.daemon.wait(15) == 0
-    until(lambda: node.marked_pids() == [], what="nothing is left")
+    blocking_until(lambda: node.marked_pids() == [], what="nothing is left")
     assert list((node.state / "run").glob("*.sock")) == []
 
 
@@ -226,7 +227,7 @@ def test_child_with_a_configuration_error_is_not_restarted_at_once() -> None:
         table["worker"] = ["/bin/sh", "-c", script]
         (node.directory / "processes.json").write_text(json.dumps(table))
         node.start()
-        worker = until(lambda: (p := node.process("worker"))["state"] == "failed" and p)
+        worker = blocking_until(lambda: (p := node.process("worker"))["state"] == "failed" and p)
         assert worker["restarts"] == 0
         assert worker["error"] == "worker: the certificate has run out; join again"
         assert worker["last_exit"] == "exited with status 78"
@@ -235,7 +236,7 @@ def test_child_with_a_configuration_error_is_not_restarted_at_once() -> None:
 def test_crashing_child_is_restarted_repeatedly() -> None:
     with NodeProcess(worker=["/bin/false"], dataplane=["/no/such/program"]) as node:
         node.start()
-        until(lambda: node.process("worker")["restarts"] >= 3)
+        blocking_until(lambda: node.process("worker")["restarts"] >= 3)
         assert node.process("worker")["last_exit"] == "exited with status 1"
         plane = node.process("dataplane")
         assert plane["last_exit"] == "cannot run '/no/such/program': no such file or directory"
@@ -245,10 +246,10 @@ def test_the_role_starts_and_stops_the_manager(node: NodeProcess) -> None:
     assert node.process("manager")["state"] == "stopped"
     with node.supervisor() as client:
         client.set_role(manager=True)
-        until(lambda: node.process("manager")["state"] == "running")
+        blocking_until(lambda: node.process("manager")["state"] == "running")
         assert json.loads((node.state / "node.json").read_text())["manager"] is True
         client.set_role(manager=False)
-        until(lambda: node.process("manager")["state"] == "stopped")
+        blocking_until(lambda: node.process("manager")["state"] == "stopped")
 
 
 def test_restart_stops_a_child_and_starts_it_again(node: NodeProcess) -> None:
@@ -257,8 +258,8 @@ def test_restart_stops_a_child_and_starts_it_again(node: NodeProcess) -> None:
         old = node.pid(name)
         with node.supervisor() as client:
             client.restart(name)
-        until(partial(is_replaced, node, name, old))
-    until(lambda: "sleeper" in node_tasks(node))
+        blocking_until(partial(is_replaced, node, name, old))
+    blocking_until(lambda: "sleeper" in node_tasks(node))
     assert is_running(pid)
 
 
@@ -268,11 +269,11 @@ def test_a_child_that_ignores_sigterm_is_killed_after_ten_seconds(tmp_path: Path
     script = f"trap '' TERM; : > {deaf}; while :; do sleep 0.05; done"
     with NodeProcess(worker=["/bin/sh", "-c", script]) as node:
         node.start()
-        until(deaf.exists, what="the worker ignores the signal")
+        blocking_until(deaf.exists, what="the worker ignores the signal")
         worker, plane = node.pid("worker"), node.pid("dataplane")
         with node.supervisor() as client:
             client.shutdown(tasks=False)
-        until(lambda: not is_running(plane))
+        blocking_until(lambda: not is_running(plane))
         assert is_running(worker)
         assert node.daemon is not None
         assert node.daemon.wait(15) == 0

@@ -13,11 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from scripts.cluster import ROOT, STOP_TASKS, LoopbackBlock
+from scripts.cluster import ROOT, STOP_TASKS, LoopbackBlock, blocking_until
 from scripts.compiled_wheel import BUILD, copy
 from swarmpy.dashboard.assets import STATIC_DIR, TEMPLATE_DIR
 from tests.support.archives import extract
-from tests.support.node_process import until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -100,7 +99,7 @@ def test_installed_package_can_init_a_swarm(wheel: Path, tmp_path: Path) -> None
 
     with (tmp_path / "log").open("wb") as log, subprocess.Popen(daemon, env=environ, cwd=tmp_path, stderr=log) as node:
         try:
-            until(lambda: said("info"), what="the node answers")
+            blocking_until(lambda: said("info"), what="the node answers")
             assert "is now a manager" in said("swarm", "init")
             assert "Leader" in said("node", "ls")
             assert str(place).encode() in Path(f"/proc/{node.pid}/cmdline").read_bytes()

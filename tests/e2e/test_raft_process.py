@@ -36,7 +36,7 @@ class Life:
         assert not line or (words and words[0] in WORDS), f"{line!r} is no line of the child's own"
         return words or None
 
-    async def until(self, wanted: str, count: int) -> list[int]:
+    async def read_until(self, wanted: str, count: int) -> list[int]:
         """Read until `count` lines began with `wanted`; return what was acknowledged meanwhile."""
         acknowledged: list[int] = []
         async with asyncio.timeout(DEADLINE_S):
@@ -90,7 +90,7 @@ async def test_kill_at_any_point_loses_nothing_acknowledged(tmp_path: Path) -> N
             assert running.state[: len(before)] == before, "what was seen stays, in its order"
             assert all(serial // 1_000_000 < round_number for serial in running.state), "nothing invented"
             before = running.state
-            acknowledged += await running.until("ack", rng.randrange(1, 900))
+            acknowledged += await running.read_until("ack", rng.randrange(1, 900))
             acknowledged += await running.kill()
     assert len(acknowledged) > 1000
 
@@ -108,18 +108,18 @@ def small_fs(tmp_path: Path) -> Iterator[Path]:
 async def test_a_full_file_system_refuses_and_recovers_without_a_restart(small_fs: Path) -> None:
     ballast = small_fs / "ballast"
     async with child(small_fs / "raft", 1) as running:
-        acknowledged = await running.until("ack", 200)
+        acknowledged = await running.read_until("ack", 200)
         fill(ballast)
-        acknowledged += await running.until("refused", 20)
+        acknowledged += await running.read_until("refused", 20)
         ballast.unlink()
-        acknowledged += await running.until("ack", 300)
+        acknowledged += await running.read_until("ack", 300)
         fill(ballast)
-        acknowledged += await running.until("refused", 1)
+        acknowledged += await running.read_until("refused", 1)
         acknowledged += await running.kill()
     ballast.unlink()
     async with child(small_fs / "raft", 2) as running:
         assert set(acknowledged) <= set(running.state)
-        await running.until("ack", 20)
+        await running.read_until("ack", 20)
 
 
 def fill(path: Path) -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
 
-from scripts.cluster import Node
+from scripts.cluster import Node, until
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.single_node import single_node
 
@@ -56,11 +55,10 @@ async def node(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Node]:
 
 
 async def container_of(node: Node, name: str) -> str:
-    for _ in range(100):
-        if found := (await node.cli("ps", "-q", "-f", f"name={name}")).out.split():
-            return found[0]
-        await asyncio.sleep(0.2)
-    raise AssertionError(f"no container {name}")
+    async def poll() -> list[str]:
+        return (await node.cli("ps", "-q", "-f", f"name={name}")).out.split()
+
+    return (await until(poll, what=f"container {name} runs"))[0]
 
 
 async def test_deployed_stack_matches_its_file(node: Node, tmp_path: Path) -> None:

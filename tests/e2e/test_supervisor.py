@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import blocking_until
 from swarmpy.daemon.client import AsyncSupervisorClient, SupervisorClient, socket_path
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
-from tests.support.node_process import FAKE, JsonLinesClient, NodeProcess, until
+from tests.support.node_process import FAKE, JsonLinesClient, NodeProcess
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.e2e
@@ -262,7 +263,7 @@ def test_systemd_is_notified() -> None:
             client.call("ready")  # what a worker says when it answers commands
         assert systemd.recv(100) == b"READY=1"
         worker = node.pid("worker")
-        until(
+        blocking_until(
             lambda: b"NOTIFY_SOCKET" not in proc.read(worker, "environ"),
             what="the worker has an environment of its own",
         )
@@ -289,7 +290,7 @@ def test_children_hold_none_of_the_supervisors_descriptors() -> None:
         node.start()  # with what the last one has left
         fds = Path(f"/proc/{node.pid('worker')}/fd")
         # Until it has exec'ed the shell, and that the sleep, the fork has them all.
-        until(lambda: sorted(fd.name for fd in fds.iterdir()) == ["0", "1", "2"])
+        blocking_until(lambda: sorted(fd.name for fd in fds.iterdir()) == ["0", "1", "2"])
 
 
 def test_unreachable_supervisor_is_reported(tmp_path: Path) -> None:

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.spec import FileReference
 from swarmpy.model.states import TaskState
-from tests.support.container_rig import ContainerRig, until
+from tests.support.container_rig import ContainerRig
 from tests.support.container_tasks import task
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
@@ -44,7 +45,7 @@ async def test_containers_see_configs(rig: ContainerRig) -> None:
         assert sorted(worker.fetched) == ["c1.1", "c2.1"]
         assert payloads.is_mount()
         assert kind_of(payloads) == "tmpfs"
-        await until(lambda: "it runs" in worker.log("one"), "the container has said everything")
+        await until(lambda: "it runs" in worker.log("one"), what="the container has said everything")
         said = worker.log("one").splitlines()
         assert said[:3] == ["listen 80", "0 0 444", "33 34 550"]
         assert "Read-only file system" in said[3]

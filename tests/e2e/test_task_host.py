@@ -14,11 +14,12 @@ from typing import Any
 
 import pytest
 
+from scripts.cluster import blocking_until
 from scripts.cluster.processes import is_running
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.worker.taskhost.client import ExecRequest, StartRequest, TaskExit, TaskHostClient, socket_path
-from tests.support.node_process import MARK, NodeProcess, until
+from tests.support.node_process import MARK, NodeProcess
 
 pytestmark = pytest.mark.e2e
 
@@ -141,7 +142,7 @@ def test_exit_of_the_group_leader_kills_its_process_group(node: NodeProcess) -> 
     node.run_task("leader", f"sleep 1000 & echo $! > {note}; exit 3")
     row = node.wait_for_exit("leader")
     assert os.waitstatus_to_exitcode(row["status"]) == 3
-    until(lambda: not is_running(int(note.read_text())))
+    blocking_until(lambda: not is_running(int(note.read_text())))
 
 
 def test_signal_immediately_after_start_is_not_lost(node: NodeProcess) -> None:
@@ -163,7 +164,7 @@ def test_exits_are_pushed_until_they_are_forgotten(node: NodeProcess) -> None:
         assert (push["push"], push["id"], push["pid"]) == ("exit", "five", pid)
         assert (push["status"], push["lost"]) == (5 << 8, False)
     node.kill("taskhost")
-    until(lambda: _lists(node, "five"))
+    blocking_until(lambda: _lists(node, "five"))
     with node.taskhost() as second:
         assert second.call(op="subscribe") == {"ok": True}
         assert second.receive() == push
@@ -212,7 +213,7 @@ def test_a_probe_is_killed_with_its_group_at_its_timeout(node: NodeProcess) -> N
             if answer["output"]:
                 break
     assert (answer["exit_code"], answer["timed_out"], answer["output"]) == (-9, True, "early\n")
-    until(lambda: not is_running(int(note.read_text())))
+    blocking_until(lambda: not is_running(int(note.read_text())))
 
 
 @pytest.mark.parametrize("gone", ["client", "taskhost"])
@@ -220,10 +221,10 @@ def test_probe_does_not_outlive_its_client_or_the_task_host(node: NodeProcess, g
     note = node.directory / "note"
     with node.taskhost() as lines:
         lines.send(**probe(f"sleep 1000 & echo $! > {note}; wait"))
-        until(lambda: note.exists() and note.read_text())
+        blocking_until(lambda: note.exists() and note.read_text())
         if gone == "taskhost":
             node.kill("taskhost")
-    until(lambda: not is_running(int(note.read_text())))
+    blocking_until(lambda: not is_running(int(note.read_text())))
 
 
 def test_full_disk_rejects_starts_but_still_reports_exits(node: NodeProcess) -> None:
@@ -244,7 +245,7 @@ def test_full_disk_rejects_starts_but_still_reports_exits(node: NodeProcess) -> 
         assert lines.call(**probe("exit 0"))["exit_code"] == 0
     assert all(b"more" not in Path(f"/proc/{pid}/cmdline").read_bytes() for pid in node.marked_pids())
     resource.prlimit(host, resource.RLIMIT_FSIZE, unlimited)
-    until(lambda: '"kind":"exit","id":"seven"' in journal.read_text(), what="the exit is written later")
+    blocking_until(lambda: '"kind":"exit","id":"seven"' in journal.read_text(), what="the exit is written later")
     assert all(json.loads(line) for line in journal.read_text().splitlines())
     node.run_task("more", "exit 0")
 

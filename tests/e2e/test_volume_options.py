@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.worker.volume.mount_syscalls import mounts_below
-from tests.support.container_rig import ContainerRig, RigWorker, until
+from tests.support.container_rig import ContainerRig, RigWorker
 from tests.support.container_tasks import task
 from tests.support.images import Entry, busybox_image, directory
 
@@ -74,9 +75,9 @@ async def test_tmpfs_volume_is_shared_until_its_last_user_exits(rig: ContainerRi
         assert await write(worker, "two", using("ram", {}), "ls /data") == "more\nseed\n"
         assert mounted(rig) == ["ram"]
         worker.stop(keeper)
-        await until(lambda: not mounted(rig), "nobody uses it")
+        await until(lambda: not mounted(rig), what="nobody uses it")
         assert await write(worker, "three", using("ram", {}), "ls /data") == "seed\n"
-        await until(lambda: not mounted(rig), "nobody uses it again")
+        await until(lambda: not mounted(rig), what="nobody uses it again")
 
 
 async def test_bind_volume_preserves_submounts(rig: ContainerRig, tmp_path: Path) -> None:
@@ -91,7 +92,7 @@ async def test_bind_volume_preserves_submounts(rig: ContainerRig, tmp_path: Path
             await run("mount", "-t", "tmpfs", "tmpfs", str(tmp_path / "inner"))
             assert await write(worker, "one", using("disk", {}), "echo kept > /data/file; ls /data") == "file\ninner\n"
             worker.stop(keeper)
-            await until(lambda: not mounted(rig), "nobody uses it")
+            await until(lambda: not mounted(rig), what="nobody uses it")
             worker.containers.volumes.remove("disk")
         assert (tmp_path / "file").read_text() == "kept\n"
         assert (tmp_path / "inner").is_mount()
@@ -158,4 +159,4 @@ async def test_task_sees_only_the_volume_subpath(rig: ContainerRig) -> None:
             assert f"cannot mount subpath {name} of the volume" in (await worker.wait_for_state(name, REJECTED)).error
         assert await write(worker, "last", using("whole", {}), "ls /data/logs/app") == "1\n2\n"
         parts = rig.state / "run" / "volumes" / "parts"
-        await until(lambda: not any(parts.iterdir()), "no part is mounted any more")
+        await until(lambda: not any(parts.iterdir()), what="no part is mounted any more")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 from pathlib import Path
 
 import pytest
 
-from scripts.cluster import Node
+from scripts.cluster import Node, until
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.single_node import single_node
 from tests.support.volume_plugin import VolumePluginServer
@@ -27,11 +26,11 @@ volumes: {data: {driver: "nas:latest", name: gv0/db, driver_opts: {size: 1g}}}
 
 
 async def until_shown(node: Node, text: str, *command: str) -> str:
-    for _ in range(150):
-        if text in (shown := (await node.cli(*command)).out):
-            return shown
-        await asyncio.sleep(0.2)
-    raise AssertionError(f"{text} is never in: {shown}")
+    async def poll() -> str | None:
+        shown = (await node.cli(*command)).out
+        return shown if text in shown else None
+
+    return await until(poll, what=f"`{' '.join(command)}` shows {text}")
 
 
 async def test_service_stores_data_through_a_volume_plugin(tmp_path: Path) -> None:

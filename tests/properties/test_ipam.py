@@ -28,7 +28,7 @@ from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.spec import NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from tests.support.clock import FakeClock, settle
+from tests.support.clock import FakeClock, IdleAwareLoop, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store
 
@@ -180,4 +180,5 @@ async def play(story: list[tuple[object, ...]]) -> None:
 
 @given(steps)
 def test_address_allocation_invariants_hold(story: list[tuple[object, ...]]) -> None:
-    asyncio.run(play(story))
+    with asyncio.Runner(loop_factory=IdleAwareLoop) as runner:
+        runner.run(play(story))

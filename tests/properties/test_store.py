@@ -25,7 +25,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from tests.support.clock import settle
+from tests.support.clock import run_iterations
 from tests.support.store import FakeProposer
 
 IDS = [f"id{number}" for number in range(6)]
@@ -138,7 +138,7 @@ class StoreMachine(RuleBasedStateMachine):
         store = Store(self.proposer, history_changes=1000, limits=StoreLimits(changes=4, entries_in_flight=3))
         self.proposer.attach(store.apply)
         self.running = asyncio.get_running_loop().create_task(store.run())
-        await settle(3)
+        await run_iterations(3)
         return store
 
     def teardown(self) -> None:
@@ -155,7 +155,7 @@ class StoreMachine(RuleBasedStateMachine):
             self.updates += [
                 asyncio.get_running_loop().create_task(self._update(operations)) for operations in transactions
             ]
-            await settle(5)
+            await run_iterations(5)
 
         self.runner.run(start())
         self._note_entries()
@@ -206,7 +206,7 @@ class StoreMachine(RuleBasedStateMachine):
         if not self.proposer.in_flight:
             return
         entry = self.proposer.fail()
-        self.runner.run(settle(5))
+        self.runner.run(run_iterations(5))
         self.lost.append(entry)
         if entry in self.line:
             self._discard()
@@ -259,7 +259,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     def _append(self, append: Callable[[], None]) -> None:
         append()
-        self.runner.run(settle(5))
+        self.runner.run(run_iterations(5))
         entry = self.proposer.log[-1]
         if codec.parent_of(entry) == self.digest:
             self.digest = codec.digest_of(entry)

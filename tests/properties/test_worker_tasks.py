@@ -11,7 +11,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.task.state import TRANSITIONS, Process, TaskOperationKind, TaskStepInputs, next_step
-from tests.support.clock import settle
+from tests.support.clock import IdleAwareLoop, settle
 from tests.support.sampling import min_examples
 from tests.unit.worker.task.test_runner import RunnerHarness, assignment, runner_harness
 
@@ -29,7 +29,8 @@ EVENTS = st.lists(
 @given(EVENTS)
 @example(["remove", "acknowledge", "assign"])
 def test_states_only_advance_and_stopped_tasks_terminate(events: list[object]) -> None:
-    asyncio.run(_live(events))
+    with asyncio.Runner(loop_factory=IdleAwareLoop) as runner:
+        runner.run(_live(events))
 
 
 async def _live(events: list[object]) -> None:

@@ -24,7 +24,7 @@ from swarmpy.model.service import version_id
 from swarmpy.model.spec import Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
-from tests.support.clock import FakeClock, settle
+from tests.support.clock import FakeClock, run_iterations
 from tests.support.cluster import ControlLoop, FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
 from tests.support.store import running_store
 
@@ -146,7 +146,7 @@ async def test_cluster_converges_after_random_faults(seed: int) -> None:
                     await stack.enter_async_context(run_control_loops(*simulation.loops()))
                 await simulation.happen()
                 for _ in range(simulation.rng.randint(0, 6)):
-                    await settle(simulation.rng.randint(1, 20))
+                    await run_iterations(simulation.rng.randint(1, 20))
                     await simulation.cluster.step()
                     simulation.check_always()
             await simulation.heal()

@@ -38,21 +38,21 @@ QUICKLY_FOUND: Final = (
 )
 
 
-def no_law_is_broken(seed: int) -> None:
+def assert_invariants_hold(seed: int) -> None:
     verdict = run_seed(seed)
     assert verdict.passed, f"replay: make sim SEED={seed}\n{report(verdict, 40)}"
 
 
 def test_fixed_seeds_pass() -> None:
     for seed in FIXED_SEEDS:
-        no_law_is_broken(seed)
+        assert_invariants_hold(seed)
 
 
 def test_random_seeds_pass() -> None:
     """Run at least one seed, and continue until the CPU or wall time budget is used up."""
     began_s, began_cpu_s = time.monotonic(), time.process_time()
     for seed in itertools.count(FIRST_FRESH):
-        no_law_is_broken(seed)
+        assert_invariants_hold(seed)
         if time.process_time() - began_cpu_s > FRESH_CPU_S or time.monotonic() - began_s > FRESH_REAL_S:
             return
 

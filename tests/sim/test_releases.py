@@ -45,7 +45,7 @@ from swarmpy.model.spec import (
 )
 from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
-from tests.support.clock import FakeClock, settle
+from tests.support.clock import FakeClock, run_iterations
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops
 from tests.support.store import put, running_store
 
@@ -387,7 +387,7 @@ async def test_random_releases_keep_the_invariants_and_converge(seed: int) -> No
         for number in range(1, 80):
             await random_event(simulation, rng, number, faults=faults)
             for _ in range(rng.choice([0, 1, 3, 10])):
-                await settle(rng.randint(1, 20))
+                await run_iterations(rng.randint(1, 20))
                 await simulation.cluster.step()
         for name in NODE_NAMES:
             await simulation.cluster.change_node(name, state=NodeState.READY, availability=Availability.ACTIVE)

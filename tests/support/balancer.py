@@ -8,7 +8,7 @@ import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
-from scripts.cluster.polling import poll_intervals
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol, Backend, HostPort, ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.balancer import LoadBalancer
@@ -60,7 +60,7 @@ class BackendServers:
             await self.stop(task_id)
         for writer in list(self._writers):
             writer.transport.abort()
-        await eventually(lambda: not self._writers)
+        await until(lambda: not self._writers)
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -148,15 +148,6 @@ async def rig(
         yield made
     finally:
         await made.close()
-
-
-async def eventually(condition: Callable[..., bool], *args: object, deadline_s: float = 20.0) -> None:
-    """Return once `condition(*args)` holds; fail the test if it does not within real `deadline_s`."""
-    async with asyncio.timeout(deadline_s):
-        for pause_s in poll_intervals(0.005):  # sockets and counters have no change notifications
-            if condition(*args):
-                return
-            await asyncio.sleep(pause_s)
 
 
 def reset(writer: asyncio.StreamWriter) -> None:

@@ -1,12 +1,21 @@
-"""A fake clock that only moves when a test advances it."""
+"""Time in unit tests: a clock that only moves when a test advances it, and `settle()`, which runs what is ready."""
 
 from __future__ import annotations
 
 import asyncio
 import heapq
 import itertools
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+import selectors
+import time
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Executor
+from typing import Any, Final, TypeVar
+
+import uvloop
+
+MAX_BUSY_ITERATIONS: Final = 100_000
+THREAD_GRACE_S: Final = 0.25
+_UVLOOP_ITERATIONS: Final = 50
 
 T = TypeVar("T")
 
@@ -71,7 +80,89 @@ class FakeClock:
         await settle()
 
 
-async def settle(rounds: int = 50) -> None:
-    """Yield to the event loop so that ready tasks run, without advancing time."""
-    for _ in range(rounds):
+async def settle() -> None:
+    """Run the event loop until it is idle, without advancing time.
+
+    The loop is idle when no callback is ready, no timer is due, no socket has an event and no `to_thread` call is
+    running. A call that has run for `THREAD_GRACE_S` no longer counts, because tests block threads on purpose.
+
+    uvloop cannot report that it is idle, so it runs a fixed number of iterations. Every test that runs on uvloop also
+    runs on an `IdleAwareLoop`.
+
+    Raises:
+        AssertionError: the loop is still busy after `MAX_BUSY_ITERATIONS`.
+    """
+    loop = asyncio.get_running_loop()
+    if isinstance(loop, uvloop.Loop):
+        await run_iterations(_UVLOOP_ITERATIONS)
+        return
+    assert isinstance(loop, IdleAwareLoop), "settle() needs asyncio.Runner(loop_factory=IdleAwareLoop)"
+    await loop.idle()
+
+
+async def run_iterations(count: int) -> None:
+    """Yield to the event loop `count` times, to interleave with work that is still in progress."""
+    for _ in range(count):
         await asyncio.sleep(0)
+
+
+class IdleAwareLoop(asyncio.SelectorEventLoop):
+    """The standard event loop, with a way to wait until it has nothing to do."""
+
+    def __init__(self) -> None:
+        self._idle_selector = _IdleSelector()
+        super().__init__(self._idle_selector)
+
+    def idle(self) -> asyncio.Future[None]:
+        """Return a future that completes when the loop would otherwise block."""
+        waiter = self.create_future()
+        self._idle_selector.waiters[waiter] = 0
+        return waiter
+
+    def run_in_executor(self, executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        call = super().run_in_executor(executor, func, *args)
+        self._idle_selector.thread_deadlines_s[call] = time.monotonic() + THREAD_GRACE_S
+        call.add_done_callback(self._idle_selector.thread_deadlines_s.pop)
+        return call
+
+
+class _IdleSelector(selectors.DefaultSelector):
+    """A selector that wakes its waiters instead of blocking.
+
+    An event loop selects once per iteration, with a timeout of 0 if it has a callback to run. Any other timeout means
+    that only I/O or the passage of time can give it work.
+
+    Attributes:
+        waiters: for each waiter, the number of iterations it has waited.
+        thread_deadlines_s: for each call running in a thread, when it stops counting as work.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waiters: dict[asyncio.Future[None], int] = {}
+        self.thread_deadlines_s: dict[asyncio.Future[Any], float] = {}
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if not self.waiters:
+            return super().select(timeout)
+        grace_s = max(0.0, max(self.thread_deadlines_s.values(), default=0.0) - time.monotonic())
+        events = super().select(grace_s if timeout is None else min(timeout, grace_s))
+        is_idle = timeout != 0 and not events and not grace_s
+        for waiter, iterations in list(self.waiters.items()):
+            del self.waiters[waiter]
+            if waiter.cancelled():
+                continue
+            if is_idle:
+                waiter.set_result(None)
+            elif iterations < MAX_BUSY_ITERATIONS:
+                self.waiters[waiter] = iterations + 1
+            else:
+                waiter.set_exception(_never_idle())
+        return events
+
+
+def _never_idle() -> AssertionError:
+    tasks = "".join(f"\n  {task!r}" for task in asyncio.all_tasks())
+    return AssertionError(
+        f"the event loop is still busy after {MAX_BUSY_ITERATIONS} iterations; one of these tasks never waits:{tasks}"
+    )

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
+from scripts.cluster import blocking_until
 from swarmpy.errors import SwarmError
 from swarmpy.linux import proc
 from swarmpy.worker.containerd.client import ContainerdConnection
@@ -18,7 +19,7 @@ from swarmpy.worker.containerd.instance import containerd_namespace, read_contai
 from swarmpy.worker.containerd.types import Container, Mount
 from swarmpy.worker.network.teardown import tear_down_networks
 from swarmpy.worker.volume.mount_syscalls import mounts_below, unmount_below
-from tests.support.node_process import TIMEOUT_S, NodeProcess, until
+from tests.support.node_process import TIMEOUT_S, NodeProcess
 
 BUSYBOX: Final = Path("/bin/busybox")
 _NAMES: Final = ("sh", "sleep", "cat", "true")
@@ -125,7 +126,7 @@ class ContainerNode(NodeProcess):
                 self.daemon.poll()
             return not pids
 
-        until(none_left, what="every process is killed")
+        blocking_until(none_left, what="every process is killed")
         tear_down_networks(self.state, self.namespace.removeprefix("swarmpy-"))
         unmount_below(self.state.resolve())
         top = Path("/sys/fs/cgroup")

@@ -8,7 +8,7 @@ import hashlib
 import random
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Iterable
 from ipaddress import IPv4Address
 from pathlib import Path
 from types import TracebackType
@@ -16,7 +16,7 @@ from typing import Final, Self, TypeVar
 
 import msgspec
 
-from scripts.cluster.polling import poll_intervals
+from scripts.cluster import until
 from swarmpy.clock import SystemClock
 from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.model.node import Platform
@@ -100,7 +100,9 @@ class ContainerRig:
         """Remove all tasks through a worker, and fail if any of their resources remain."""
         async with self.worker() as worker:
             task_ids = [path.stem for path in _entries(self.state / "worker" / "tasks") if path.suffix == ".msgpack"]
-            await until(lambda: all(i in worker.runner.statuses for i in task_ids), "the worker has read its journal")
+            await until(
+                lambda: all(i in worker.runner.statuses for i in task_ids), what="the worker has read its journal"
+            )
             worker.remove(*task_ids)
             await worker.wait_until_removed(*task_ids)
             deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
@@ -261,7 +263,7 @@ class RigWorker:
     async def wait_for_state(self, task_id: str, *states: TaskState) -> TaskStatus:
         """Wait until a task is in one of `states`. Fail if it reaches another terminal state."""
 
-        def look() -> TaskStatus | None:
+        def poll() -> TaskStatus | None:
             self.acknowledge()
             status = self.runner.statuses.get(task_id)
             if status is None or (status.state not in states and not status.state.is_stopped):
@@ -269,16 +271,16 @@ class RigWorker:
             assert status.state in states, status
             return status
 
-        return await until(look, f"{task_id} is {[s.name for s in states]}: {self.runner.statuses.get(task_id)}")
+        return await until(poll, what=f"{task_id} is {[s.name for s in states]}: {self.runner.statuses.get(task_id)}")
 
     async def wait_until_removed(self, *task_ids: str) -> None:
         """Wait until the tasks and their resources are removed."""
 
-        def look() -> bool:
+        def poll() -> bool:
             self.acknowledge()
             return not any(task_id in self.runner.statuses for task_id in task_ids)
 
-        await until(look, f"{task_ids} are forgotten")
+        await until(poll, what=f"{task_ids} are forgotten")
 
     def log(self, task_id: str) -> str:
         """Return a task's stdout and stderr so far."""
@@ -288,7 +290,7 @@ class RigWorker:
 
     async def output(self, task_id: str) -> str:
         """Return a stopped task's full output. This waits, because the state changes before the log is complete."""
-        await until(lambda: self.logs.get(task_id) is None, f"the log of {task_id} is complete")
+        await until(lambda: self.logs.get(task_id) is None, what=f"the log of {task_id} is complete")
         return self.log(task_id)
 
     async def run_to_completion(self, assignment: Assignment) -> str:
@@ -301,16 +303,6 @@ class RigWorker:
         """Acknowledge all status reports, as a manager does."""
         while (batch := self.runner.reports.next_batch()) is not None:
             self.runner.reports.acknowledge(batch[0])
-
-
-async def until(poll: Callable[[], T | None], what: str) -> T:
-    """Poll until the result is truthy, and return it. Fail after `TIMEOUT_S`."""
-    loop = asyncio.get_running_loop()
-    deadline_s, waits = loop.time() + TIMEOUT_S, poll_intervals(0.005)
-    while not (result := poll()):
-        assert loop.time() < deadline_s, f"timed out after {TIMEOUT_S:g} s waiting for: {what}"
-        await asyncio.sleep(next(waits))
-    return result
 
 
 def _entries(directory: Path) -> list[Path]:

@@ -7,9 +7,9 @@ import contextlib
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
+from scripts.cluster import until
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import ENCODER, EndpointsUpdate
 from swarmpy.worker.dataplane.client import DataPlaneClient
@@ -52,12 +52,13 @@ class DataPlaneProcess:
 
 async def connect_dataplane(control: Path) -> DataPlaneClient:
     """Connect, retrying until the process is listening."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while True:
+
+    async def connect() -> DataPlaneClient | None:
         with contextlib.suppress(SwarmError):
             return await DataPlaneClient.connect(control, node_id="node", cluster_id="cluster")
-        assert time.monotonic() < deadline_s, "the data plane does not come up"
-        await asyncio.sleep(0.02)
+        return None
+
+    return await until(connect, what="the data plane listens")
 
 
 async def apply_update(client: DataPlaneClient, update: EndpointsUpdate) -> Hello:

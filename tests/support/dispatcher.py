@@ -8,6 +8,7 @@ from typing import Any, Self, TypeVar, cast
 
 import grpc.aio
 
+from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc, payloads_pb2, payloads_pb2_grpc, types_pb2
 from swarmpy.errors import SwarmError
@@ -19,7 +20,6 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.status import STATUS, to_metadata
 
-TIMEOUT_S = 60.0
 MAX_OUTGOING = 10_000
 T = TypeVar("T")
 
@@ -75,7 +75,6 @@ class FakeDispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.heartbeat_s = heartbeat_s
         self._server = grpc.aio.server()
         self._outgoing: asyncio.Queue[pb.ManagerMessage | None] | None = None
-        self._changed = asyncio.Event()
         self._tasks: dict[str, pb.AssignedTask] = {}
         self._versions: dict[str, ServiceVersion] = {}
         self.payloads = FakePayloads()
@@ -148,7 +147,6 @@ class FakeDispatcher(dispatcher_pb2_grpc.DispatcherServicer):
                     self.applied.append((applied.revision, tuple(applied.busy)))
                 case "logs":
                     self.logs.append(message.logs)
-            self._changed.set()
         outgoing.put_nowait(None)
 
     def _record_reports(self, reports: Iterable[pb.TaskReport]) -> None:
@@ -156,7 +154,6 @@ class FakeDispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             status = _status(report.status)
             self.statuses[report.task_id] = status
             self.history.setdefault(report.task_id, []).append(status)
-        self._changed.set()
 
     def _complete(self) -> pb.ManagerMessage:
         versions = [cast(types_pb2.ServiceVersion, to_proto(v)) for v in self._versions.values()]
@@ -229,19 +226,12 @@ class FakeDispatcher(dispatcher_pb2_grpc.DispatcherServicer):
     def endpoints(self, update: EndpointsUpdate) -> None:
         self.send(pb.ManagerMessage(endpoints=pb.EndpointsBatch(update=ENCODER.encode(update))))
 
-    async def until(self, poll: Callable[[], T | None], what: str = "") -> T:
-        """Poll until the result is truthy, and return it. Fail after `TIMEOUT_S`."""
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + TIMEOUT_S
-        while not (result := poll()):
-            assert loop.time() < deadline_s, f"timed out after {TIMEOUT_S:g} s waiting for: {what}; {self.statuses}"
-            self._changed.clear()
-            try:
-                async with asyncio.timeout(0.05):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
-        return result
+    async def until(self, poll: Callable[[], T | None], what: str = "the condition holds") -> T:
+        """Poll until the result is truthy, and return it. On timeout, fail with the reported statuses."""
+        try:
+            return await until(poll, what=what)
+        except TimeoutError as error:
+            raise AssertionError(f"{error}\n{self.statuses}") from error
 
     async def status(self, task_id: str, state: TaskState) -> TaskStatus:
         """Return the task's status once it has reached `state` or a later one."""

@@ -92,12 +92,6 @@ class DispatcherHarness:
 
         await self.store.update(update)
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        """Run the event loop until `condition` is true."""
-        async with asyncio.timeout(TIMEOUT_S):
-            while not condition():
-                await settle(1)
-
 
 class ScriptedWorker:
     """A worker session that a test drives message by message."""

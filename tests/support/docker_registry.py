@@ -10,8 +10,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from scripts.cluster import blocking_until
 from swarmpy.registry.credentials import Credentials
-from tests.support.node_process import until
 from tests.support.ports import free_port
 
 USER: Final = Credentials("anna", "secret")
@@ -46,7 +46,7 @@ class DockerRegistry:
         )
         with (self._directory / "log").open("wb") as log:
             self._process = subprocess.Popen(["docker-registry", "serve", str(config)], stdout=log, stderr=log)
-        until(self._is_responding, what="docker-registry answers")
+        blocking_until(self._is_responding, what="docker-registry answers")
         return self
 
     def __exit__(

@@ -17,7 +17,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
-from scripts.cluster import sandbox
+from scripts.cluster import blocking_until, sandbox
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.link.links import NetworkLinkManager
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
@@ -187,18 +187,10 @@ def send_datagram(sender: Path, receiver: Path, address: object, size: int) -> b
             here.sendto(os.urandom(size), (str(address), 5000))
             return is_readable(there, 0.2)
 
-        eventually(sent, f"no packet of {size} bytes arrives")
+        blocking_until(sent, what=f"no packet of {size} bytes arrives")
         return there.recv(1 << 16)
 
 
 def is_readable(sock: socket.socket, timeout_s: float) -> bool:
     """Return whether the socket becomes readable within the timeout."""
     return bool(select.select([sock], [], [], timeout_s)[0])
-
-
-def eventually(check: Callable[[], bool], what: str) -> None:
-    """Wait until `check` holds."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not check():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)

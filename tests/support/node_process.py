@@ -9,15 +9,13 @@ import signal
 import socket
 import sys
 import tempfile
-import time
 import uuid
-from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from scripts.cluster import blocking_until
 from scripts.cluster.forks import ForkedProcess
-from scripts.cluster.polling import poll_intervals
 from scripts.cluster.processes import is_running
 from swarmpy.daemon.client import SupervisorClient, socket_path
 from swarmpy.errors import SwarmError
@@ -29,18 +27,6 @@ TIMEOUT_S = 60.0
 FAKE = ["/bin/sh", "-c", "exec sleep 1000"]
 
 T = TypeVar("T")
-
-
-def until(poll: Callable[[], T | None], *, what: str = "") -> T:
-    """Poll until the result is truthy, and return it. Fail after `TIMEOUT_S`."""
-    end_s = time.monotonic() + TIMEOUT_S
-    for pause_s in poll_intervals():
-        if result := poll():
-            return result
-        if time.monotonic() > end_s:
-            break
-        time.sleep(pause_s)
-    raise AssertionError(f"timed out after {TIMEOUT_S:g} s waiting for: {what or poll}")
 
 
 class JsonLinesClient:
@@ -103,7 +89,7 @@ class NodeProcess:
         with (self.directory / "log").open("ab") as log, Path(os.devnull).open("r+b") as null:
             streams = (null.fileno(), null.fileno(), log.fileno())
             self.daemon = ForkedProcess(self.command(), self.environment, streams)
-        until(self._is_responding, what="swarmpyd answers")
+        blocking_until(self._is_responding, what="swarmpyd answers")
         return self
 
     def _is_responding(self) -> bool:
@@ -145,7 +131,7 @@ class NodeProcess:
             assert self.daemon is not None
             self.daemon.wait(TIMEOUT_S)
         else:
-            until(lambda: not is_running(pid), what=f"{name} is dead")
+            blocking_until(lambda: not is_running(pid), what=f"{name} is dead")
 
     def stop(self, *, tasks: bool) -> None:
         """Stop swarmpyd, optionally with its tasks, and wait for it to exit."""
@@ -181,7 +167,7 @@ class NodeProcess:
                 return None
             return row if row["state"] == "exited" else None
 
-        return until(poll, what=f"{task_id} has exited")
+        return blocking_until(poll, what=f"{task_id} has exited")
 
     def marked_pids(self) -> list[int]:
         """Return all processes with this node's `MARK` in their environment."""
@@ -205,7 +191,7 @@ class NodeProcess:
                 self.daemon.poll()
             return not pids
 
-        until(none_left, what="everything is killed")
+        blocking_until(none_left, what="everything is killed")
         if self.daemon:
             self.daemon.wait(TIMEOUT_S)
             if error is not None:

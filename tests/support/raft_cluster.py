@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
 import grpc.aio
 
+from scripts.cluster import until
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.authorization import peer_name
@@ -250,13 +251,6 @@ class RaftCluster:
 async def pause() -> None:
     """Let other threads run before a retry."""
     await asyncio.sleep(0.05)
-
-
-async def until(condition: Callable[[], bool], pause_s: float = 0.002) -> None:
-    """Wait until `condition` holds, or fail."""
-    async with asyncio.timeout(TIMEOUT_S):
-        while not condition():  # noqa: ASYNC110 - other threads change the condition
-            await asyncio.sleep(pause_s)
 
 
 @asynccontextmanager

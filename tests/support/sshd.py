@@ -13,7 +13,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from scripts.cluster import processes
+from scripts.cluster import blocking_until, processes
 from tests.support.needs import ROOT
 
 # As root, sshd requires /run/sshd. A private mount namespace provides it without changing the machine.
@@ -99,7 +99,7 @@ class SshServer:
         with self._log.open("wb") as log:
             command = [*_WITH_RUN_DIRECTORY, sshd, "-D", "-e", "-f", self.directory / "config"]
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=log)
-        processes.wait_for(lambda: "Server listening" in self._log.read_text(), f"sshd listens (see {self._log})")
+        blocking_until(lambda: "Server listening" in self._log.read_text(), what=f"sshd listens (see {self._log})")
 
     def logins(self) -> int:
         """Return the number of successful logins since the start."""

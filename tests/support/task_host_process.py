@@ -9,10 +9,10 @@ import os
 import shutil
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import Self
 
+from scripts.cluster import until
 from scripts.cluster.forks import ForkedProcess
 from swarmpy.errors import SwarmError
 from swarmpy.worker.taskhost.client import TaskHostClient, socket_path
@@ -58,10 +58,7 @@ class TaskHostProcess:
         """Start the process, and wait until it responds."""
         command = [sys.executable, "-m", "swarmpy.worker.taskhost", "--state-dir", str(self.directory)]
         self._process = ForkedProcess(command, os.environ, STREAMS)
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while not await self._is_responding():
-            assert time.monotonic() < deadline_s, "the task host does not answer"
-            await asyncio.sleep(0.01)
+        await until(self._is_responding, what="the task host responds")
 
     async def _is_responding(self) -> bool:
         try:

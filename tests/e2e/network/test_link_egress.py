@@ -10,11 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import blocking_until
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.link.links import NetworkLinkManager
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
-from tests.support.link_hosts import Host, Hosts, can_reach, connect, eventually, ip, send_datagram
+from tests.support.link_hosts import Host, Hosts, can_reach, connect, ip, send_datagram
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 
@@ -85,7 +86,7 @@ def test_attach_and_detach_are_idempotent(host: Host) -> None:
     assert attach(again, "task2")[1] != address
     for task in ("task1", "task2", "task3"):
         again.links.remove_namespace(task)
-    eventually(lambda: again.count() == (before[0] + 1, 0, 0), "the links go with their namespaces")
+    blocking_until(lambda: again.count() == (before[0] + 1, 0, 0), what="the links go with their namespaces")
     again.call(NetworkLinkManager.clear)
     assert again.count() == before
     again.links.close()

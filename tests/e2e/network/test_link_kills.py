@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import blocking_until
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.link.fabric import NetworkDeviceConfig
@@ -21,7 +22,7 @@ from swarmpy.worker.network.link.links import NetworkLinkManager
 from swarmpy.worker.network.link.macvlan import MacvlanConfig
 from swarmpy.worker.network.link.request import Request
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
-from tests.support.link_hosts import Host, Hosts, can_reach, eventually
+from tests.support.link_hosts import Host, Hosts, can_reach
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 
@@ -123,7 +124,7 @@ def test_attach_resumes_after_kill_at_any_step(host: Host, first: int) -> None:
         whole(again)
         assert again.call(NetworkLinkManager.sweep, ["task"], ["web"]).links == ()
         again.call(NetworkLinkManager.clear)
-        eventually(lambda: host.count() == before, f"step {step} leaves something")
+        blocking_until(lambda: host.count() == before, what=f"step {step} leaves something")
         again.links.close()
     assert cut > 3
 
@@ -136,10 +137,10 @@ def test_sweep_removes_links_of_interrupted_attach(host: Host, first: int) -> No
         again = host.restarted()
         again.call(NetworkLinkManager.sweep, [], [])
         # The gateway and the fabric are the node's and stay.
-        eventually(lambda: host.count()[0] <= before[0] + 1, f"step {step} leaves a link")
+        blocking_until(lambda: host.count()[0] <= before[0] + 1, what=f"step {step} leaves a link")
         assert host.count()[1] <= 1
         again.call(NetworkLinkManager.clear)
-        eventually(lambda: host.count() == before, f"step {step} leaves something")
+        blocking_until(lambda: host.count() == before, what=f"step {step} leaves something")
         again.links.close()
 
 
@@ -153,5 +154,5 @@ def test_detach_resumes_after_kill_at_any_step(host: Host) -> None:
         again.call(detach)
         assert again.call(NetworkLinkManager.sweep, [], []).namespaces == ()
         again.call(NetworkLinkManager.clear)
-        eventually(lambda: host.count() == before, f"step {step} leaves something")
+        blocking_until(lambda: host.count() == before, what=f"step {step} leaves something")
         again.links.close()

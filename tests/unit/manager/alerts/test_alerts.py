@@ -215,7 +215,7 @@ async def test_a_hanging_receiver_has_a_bounded_queue_and_delays_no_other(rig):
     await put(rig.store, NODES, *(replace(DOWN, id=f"n{n}") for n in range(MAX_QUEUED_MESSAGES + 1)))
     async with rig.leading():
         for _ in range(3):
-            await settle(10 * MAX_QUEUED_MESSAGES)
+            await settle()
             await rig.clock.advance(2)
         assert len(rig.sent()) == MAX_QUEUED_MESSAGES + 1
         assert (await rig.status()).queued == MAX_QUEUED_MESSAGES

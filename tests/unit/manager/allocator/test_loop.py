@@ -125,6 +125,6 @@ async def test_watch_is_drained_while_many_tasks_are_queued() -> None:
             await put(store, TASKS, *(new_task(f"t{number}", "a") for number in range(start, start + 200)))
         with capture_logs() as logged:
             async with run_control_loops(Allocator(store, FakeClock())):
-                await settle(500)
+                await settle()
         assert {row.state for row in store.view().all(TASKS)} == {TaskState.PENDING}
         assert logged == [], "it has not fallen behind"

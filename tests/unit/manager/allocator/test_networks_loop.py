@@ -244,7 +244,7 @@ async def test_many_tasks_on_many_networks_fit_into_transactions() -> None:
         for i in range(150):
             await serve(store, f"s{i:03}", f"n{i:03}", f"n{(i + 1) % 150:03}")
         await put(store, TASKS, *(new_task(f"s{i:03}", slot) for i in range(150) for slot in (1, 2)))
-        await settle(400)
+        await settle()
         assert {t.state for t in store.view().all(TASKS)} == {TaskState.PENDING}
         given = addresses([*store.view().all(SERVICES), *store.view().all(TASKS)])
         assert len(given) == len(set(given)) == 150 * 2 * 3

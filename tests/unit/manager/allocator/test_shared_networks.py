@@ -39,7 +39,7 @@ class Swarm:
     async def write(self, tasks: list[Task]) -> None:
         for start in range(0, len(tasks), 100):
             await put(self.store, TASKS, *tasks[start : start + 100])
-        await settle(200)
+        await settle()
 
     async def deploy(self, name: str, replicas: int, *, has_nodes: bool = True) -> None:
         template = TaskSpec(networks=(NetworkAttachment(target="backend"),))
@@ -183,7 +183,7 @@ async def test_new_leader_rebuilds_the_shares() -> None:
             await swarm.deploy("app_web", 300, has_nodes=False)
             held = len(swarm.tasks("app_web", TaskState.PENDING))
         async with run_control_loops(Allocator(store, clock)):
-            await settle(200)
+            await settle()
             assert len(swarm.tasks("app_web", TaskState.PENDING)) == held == 216
             await swarm.deploy("blog_web", 100)
             await clock.advance(COOLDOWN_S)

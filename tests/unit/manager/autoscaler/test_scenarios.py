@@ -34,7 +34,7 @@ from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeState, TaskState, UpdateState
 from swarmpy.model.stats_report import ResourceSample, StatsReport, Traffic
 from swarmpy.model.task import Task
-from tests.support.clock import FakeClock, settle
+from tests.support.clock import FakeClock, IdleAwareLoop, settle
 from tests.support.scenario import check_scenario
 from tests.support.store import FakeProposer
 
@@ -159,7 +159,7 @@ class Rig:
 
 @pytest.mark.parametrize("path", sorted(SCENARIOS.glob("*.txt")), ids=lambda path: path.stem)
 def test_scenario(path):
-    with asyncio.Runner() as runner:
+    with asyncio.Runner(loop_factory=IdleAwareLoop) as runner:
         rig = Rig()
         runner.run(rig.start())
         try:

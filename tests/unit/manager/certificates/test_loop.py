@@ -95,15 +95,15 @@ class Rig:
         """Move the wall clock, and let the loop notice."""
         self.clock.shift_wall_clock(seconds - 10)
         await self.clock.advance(10)
-        await settle(200)
+        await settle()
 
     async def route(self, *routes):
         await set_routes(self.store, *routes)
-        await settle(200)
+        await settle()
 
     async def request_renewal(self):
         await self.store.update(lambda tx: update_row(tx, HOST, renewals_requested=self.row().renewals_requested + 1))
-        await settle(200)
+        await settle()
 
     def suggest(self, start_s, end_s, retry_after_s=0.0):
         self.window = RenewalWindow(self.clock.now() + start_s, self.clock.now() + end_s, retry_after_s)
@@ -111,7 +111,7 @@ class Rig:
     async def own_certificate(self, host=HOST, days=90, key_pem=None):
         issued = issue_internal(self.root, host, self.clock.now(), days * DAY_S)
         await set_secret(self.store, "own", (key_pem or issued.key_pem) + issued.chain_pem)
-        await settle(200)
+        await settle()
         return issued.chain_pem
 
     def row(self, host=HOST):
@@ -210,7 +210,7 @@ async def test_changed_settings_end_our_own_back_off(rig):
         await rig.route(ROUTE)
         assert (rig.status().state, rig.status().fix, rig.row().order) == ("failed", "open the port", None)
         await set_settings(rig.store, replace(ACME, http_port=8080))
-        await settle(200)
+        await settle()
     assert (rig.status().state, len(rig.placed)) == ("valid", 2)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from scripts.cluster import until
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model.cluster import Cluster, ClusterSpec
@@ -21,7 +22,7 @@ async def test_three_missed_heartbeats_mark_a_node_down_and_end_its_session(tmp_
         await harness.clock.advance(5.5)
         assert harness.node().state is NodeState.READY, "every message is a beat"
         await harness.clock.advance(1.0)
-        await harness.until(lambda: harness.node().state is NodeState.DOWN)
+        await until(lambda: harness.node().state is NodeState.DOWN)
         assert harness.node().message == "missed 3 consecutive heartbeats"
         assert (await worker.wait_for_end()).code is Code.UNAVAILABLE
         async with harness.worker():
@@ -43,7 +44,7 @@ async def test_changing_the_heartbeat_period_restarts_sessions(tmp_path: Path) -
         welcome = await newer.next("welcome")
         assert (welcome.heartbeat_period_s, welcome.data_path_port) == (0.5, 7789)
         await harness.clock.advance(2.0)
-        await harness.until(lambda: harness.node().state is NodeState.DOWN)
+        await until(lambda: harness.node().state is NodeState.DOWN)
         call.cancel()
 
 
@@ -51,12 +52,12 @@ async def test_new_heartbeat_period_applies_to_reconnecting_nodes(tmp_path: Path
     async with run_dispatcher(tmp_path) as harness:
         async with harness.worker() as worker:
             await worker.sync(1)
-        await harness.until(lambda: not harness.dispatcher.get_session("n1"))
+        await until(lambda: not harness.dispatcher.get_session("n1"))
         await put(harness.store, CLUSTERS, Cluster(id="c", spec=ClusterSpec(heartbeat_period_s=0.5)))
         await harness.clock.advance(2.5)
         assert harness.node().state is NodeState.READY, "it has the time to connect again"
         await harness.clock.advance(1.0)
-        await harness.until(lambda: harness.node().state is NodeState.DOWN)
+        await until(lambda: harness.node().state is NodeState.DOWN)
 
 
 async def test_node_that_reconnects_while_being_marked_down_stays_ready(tmp_path: Path) -> None:
@@ -64,11 +65,11 @@ async def test_node_that_reconnects_while_being_marked_down_stays_ready(tmp_path
         await worker.sync(1)
         harness.log.hold = True
         await harness.clock.advance(6.5)
-        await harness.until(lambda: harness.log.in_flight)
+        await until(lambda: harness.log.in_flight)
         call = harness.session()
         newer = ScriptedWorker(call)
         await newer.hello(applied=1, welcome=False)
-        await harness.until(lambda: harness.dispatcher.get_session("n1"))
+        await until(lambda: harness.dispatcher.get_session("n1"))
         harness.log.release()
         assert (await newer.read()).WhichOneof("message") == "welcome"
         await newer.sync(1)

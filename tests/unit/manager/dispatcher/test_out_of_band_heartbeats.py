@@ -7,6 +7,7 @@ from pathlib import Path
 import grpc.aio
 import pytest
 
+from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.manager.dispatcher.session import WorkerSession
@@ -26,7 +27,7 @@ async def test_blocked_session_can_send_out_of_band_heartbeats(tmp_path: Path) -
                 await harness.clock.advance(4.0)
                 await stub.Beat(pb.BeatRequest(), metadata=(("node", "n1"),))
             assert harness.node().state is NodeState.READY
-        await harness.until(lambda: harness.dispatcher.get_session("n1") is None)
+        await until(lambda: harness.dispatcher.get_session("n1") is None)
         with pytest.raises(grpc.aio.AioRpcError, match="no session with this manager"):
             await stub.Beat(pb.BeatRequest(), metadata=(("node", "n1"),))
 

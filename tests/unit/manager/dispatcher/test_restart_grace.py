@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.manager.dispatcher.heartbeats import RESTART_GRACE_S, HeartbeatTracker
@@ -27,7 +28,7 @@ async def test_grace_period_is_bounded(tmp_path: Path) -> None:
         await harness.clock.advance(RESTART_GRACE_S - 1)
         assert harness.node().status_text == "Restarting"
         await harness.clock.advance(2)
-        await harness.until(lambda: harness.node().state is NodeState.DOWN)
+        await until(lambda: harness.node().state is NodeState.DOWN)
         assert harness.node().message == "swarmpyd was stopped and has not returned"
         await announce(harness)
         assert harness.node().state is NodeState.DOWN
@@ -40,7 +41,7 @@ async def test_next_session_ends_the_grace_period(tmp_path: Path) -> None:
         async with harness.worker():
             assert (harness.node().state, harness.node().message) == (NodeState.READY, "")
         await harness.clock.advance(7)
-        await harness.until(lambda: harness.node().state is NodeState.DOWN)
+        await until(lambda: harness.node().state is NodeState.DOWN)
 
 
 async def test_grace_period_survives_a_leader_change(tmp_path: Path) -> None:
@@ -51,7 +52,7 @@ async def test_grace_period_survives_a_leader_change(tmp_path: Path) -> None:
             await harness.clock.advance(RESTART_GRACE_S - 1)
             assert harness.node().is_restarting
             await harness.clock.advance(2)
-            await harness.until(lambda: harness.node().state is NodeState.DOWN)
+            await until(lambda: harness.node().state is NodeState.DOWN)
 
 
 def test_restarting_nodes_are_not_taken_for_a_partition() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import msgspec
 
+from scripts.cluster import until
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
@@ -42,7 +43,7 @@ async def test_all_nodes_get_the_root_and_only_managers_the_unlock_key(tmp_path:
             told = await worker.next("security")
             assert (told.issuer, told.trusted) == ("new", "old")
             await worker.send(security=types_pb2.NodeSecurity(issuer="new", trusted="old", expires_at=7.0))
-            await harness.until(lambda: harness.node("n1").security is not None)
+            await until(lambda: harness.node("n1").security is not None)
             assert harness.node("n1").security == NodeSecurity(issuer="new", trusted="old", expires_at=7.0)
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code
@@ -100,10 +101,10 @@ async def test_status_is_acknowledged_only_after_commit(tmp_path: Path) -> None:
         harness.log.hold = True
         await worker.report(1, report("t1", TaskState.RUNNING, ready=True))
         answer = asyncio.ensure_future(worker.next("status_ack"))
-        await harness.until(lambda: harness.log.in_flight)
+        await until(lambda: harness.log.in_flight)
         # What says the same again is no news to the overlay, and yet it must wait for what is in flight.
         await worker.report(2, report("t1", TaskState.RUNNING, ready=True))
-        await settle(500)
+        await settle()
         assert not answer.done()
         assert harness.task().state is TaskState.ASSIGNED
         harness.log.release()
@@ -117,9 +118,9 @@ async def test_the_newest_status_wins_while_an_older_one_is_in_flight(tmp_path: 
         await worker.next("status_ack")
         harness.log.hold = True
         await worker.report(2, report("t1", TaskState.RUNNING, ready=True))
-        await harness.until(lambda: harness.log.in_flight)
+        await until(lambda: harness.log.in_flight)
         await worker.report(3, report("t1", TaskState.RUNNING, ready=False))
-        await settle(500)
+        await settle()
         harness.log.release()
         while (await worker.next("status_ack")).sequence < 3:
             pass
@@ -204,7 +205,7 @@ async def test_oversized_messages_do_not_cost_leadership(tmp_path: Path) -> None
             for name in names:
                 await stack.enter_async_context(harness.worker(name, plane=False))
             await harness.clock.advance(60.0)
-            await harness.until(lambda: all(harness.node(name).state is NodeState.DOWN for name in names))
+            await until(lambda: all(harness.node(name).state is NodeState.DOWN for name in names))
 
 
 async def test_a_newer_session_ends_the_older_one(tmp_path: Path) -> None:
@@ -244,11 +245,11 @@ async def test_node_removed_during_session_setup_leaves_no_state(tmp_path: Path)
     async with run_dispatcher(tmp_path) as harness:
         harness.log.hold = True
         removing = asyncio.ensure_future(harness.store.update(lambda tx: tx.delete(NODES, "n1")))
-        await harness.until(lambda: harness.log.in_flight)
+        await until(lambda: harness.log.in_flight)
         worker = ScriptedWorker(harness.session())
         await worker.hello(applied=1, welcome=False)
         await asyncio.sleep(0)
-        await settle(200)
+        await settle()
         harness.log.release()
         await removing
         assert (await worker.wait_for_end()).code is Code.NODE_REMOVED
@@ -266,7 +267,7 @@ async def test_drain_state_is_sent_only_to_workers_with_stopping_tasks(tmp_path:
         (task,) = (await worker.next("assignments")).tasks
         assert task.withdrawn_at == harness.store.revision
         assert (await worker.next("drain")).settled < task.withdrawn_at
-        await harness.until(lambda: harness.dispatcher.endpoints.published_revision == task.withdrawn_at)
+        await until(lambda: harness.dispatcher.endpoints.published_revision == task.withdrawn_at)
         await worker.applied(task.withdrawn_at)
         await other.applied(task.withdrawn_at, busy=["t1"])
         drain = await worker.next("drain")
@@ -293,7 +294,7 @@ async def test_withdrawal_is_never_sent_with_an_earlier_revision(tmp_path: Path)
         assert session is not None
         harness.log.hold = True
         changing = asyncio.ensure_future(harness.change_task("t1", shut_down))
-        await harness.until(lambda: harness.log.in_flight)
+        await until(lambda: harness.log.in_flight)
         session.mark_dirty("t1")
         harness.log.commit()
         (told,) = [m for m in harness.dispatcher.messages_for(session) if m.HasField("assignments")]
@@ -326,7 +327,7 @@ async def test_new_leader_starts_from_the_stored_state(tmp_path: Path) -> None:
                 await worker.next("status_ack")
                 assert harness.task().ready
             await harness.clock.advance(13.0)
-            await harness.until(lambda: harness.node().state is NodeState.DOWN)
+            await until(lambda: harness.node().state is NodeState.DOWN)
             assert harness.dispatcher.watermark.min_revision(99) == 99
 
 
@@ -360,7 +361,7 @@ async def test_second_hello_or_closed_stream_ends_the_session(tmp_path: Path) ->
         async with harness.worker() as worker:
             await worker.call.done_writing()
             assert (await worker.wait_for_end()).code is Code.UNAVAILABLE
-        await harness.until(lambda: not list(harness.dispatcher.connected_nodes()))
+        await until(lambda: not list(harness.dispatcher.connected_nodes()))
 
 
 async def test_session_blocked_on_a_write_does_not_block_its_replacement(tmp_path: Path) -> None:
@@ -371,7 +372,7 @@ async def test_session_blocked_on_a_write_does_not_block_its_replacement(tmp_pat
             for i in range(5000)
         ]
         await put(harness.store, TASKS, *many)
-        await settle(200)
+        await settle()
         async with harness.worker(applied=7) as newer:
             batch = await newer.next("assignments")
             while "m04999" not in {t.id for t in batch.tasks}:
@@ -388,6 +389,6 @@ async def test_ended_session_is_freed_without_garbage_collection(tmp_path: Path)
         try:
             await worker.call.done_writing()
             await worker.wait_for_end()
-            await harness.until(lambda: session() is None)
+            await until(lambda: session() is None)
         finally:
             gc.enable()

@@ -197,7 +197,7 @@ async def test_full_scan_is_not_restarted_by_concurrent_writes() -> None:
                 await put(store, NODES, *list(store.view().all(NODES))[:1])
 
         async with run_control_loops(ConstraintEnforcer(store, write_between_looks)):
-            await settle(1000)
+            await settle()
         assert looks == 20
 
 

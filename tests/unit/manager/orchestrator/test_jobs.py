@@ -9,7 +9,7 @@ from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.store import Store
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState, RunState
-from tests.support.clock import FakeClock, settle
+from tests.support.clock import FakeClock, run_iterations
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
 from tests.support.store import running_store
 
@@ -47,8 +47,8 @@ async def test_job_completes_across_leader_changes() -> None:
             assert store.revision == revision + 1, "what is done stays done"
 
 
-@pytest.mark.parametrize("turns", range(0, 16, 3))
-async def test_planned_but_unwritten_completions_are_planned_again(turns: int) -> None:
+@pytest.mark.parametrize("iterations", range(0, 16, 3))
+async def test_planned_but_unwritten_completions_are_planned_again(iterations: int) -> None:
     async with running_store() as store:
         cluster = await new_cluster(store)
         cluster.workers.script = lambda task: TaskBehavior.COMPLETE
@@ -56,7 +56,7 @@ async def test_planned_but_unwritten_completions_are_planned_again(turns: int) -
         job = msgspec.structs.replace(service_spec(), mode=mode)
         async with run_control_loops(orchestrator(cluster)):
             await cluster.create_service(job)
-            await settle(turns)
+            await run_iterations(iterations)
             # Its run goes on: so it is where a schedule begins the next one.
             await cluster.update_service("web", msgspec.structs.replace(job, labels={"a": "b"}))
             await cluster.settle()

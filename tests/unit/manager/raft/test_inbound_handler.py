@@ -7,6 +7,7 @@ import errno
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.inbound_handler import InboundPeerHandler
 from swarmpy.manager.raft.transport.handshake import make_hello
@@ -14,7 +15,7 @@ from swarmpy.manager.raft.types import ConfState, LogMetadata, Message, MessageK
 from swarmpy.model.states import NodeRole
 from swarmpy.security.names import CertificateSubject
 from tests.support.disk import FakeDisk
-from tests.support.raft_cluster import CLUSTER, MEMBER_DIR, ClusterMember, cluster, until
+from tests.support.raft_cluster import CLUSTER, MEMBER_DIR, ClusterMember, cluster
 
 MARK = SnapshotMark(1000, 5, ConfState((1, 2)))
 MESSAGE = Message(MessageKind.SNAPSHOT, 2, 1, 5, snapshot=MARK)

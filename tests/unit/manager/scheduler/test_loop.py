@@ -107,7 +107,7 @@ async def test_group_larger_than_a_batch_is_spread_evenly() -> None:
     count = 2 * BATCH_SIZE + 100
     async with scheduling(*(make_node(f"n{i}") for i in range(7))) as store:
         await put(store, TASKS, *(pending(i) for i in range(count)))
-        await settle(500)
+        await settle()
         counts = spread(store)
         assert sum(counts.values()) == count
         assert max(counts.values()) - min(counts.values()) <= 1
@@ -136,13 +136,13 @@ async def test_unschedulable_task_gets_a_reason_and_is_retried() -> None:
 async def test_reasons_of_many_tasks_are_not_rewritten_for_each_node_change() -> None:
     async with scheduling(version=make_version(cpus=9)) as store:
         await put(store, TASKS, *(pending(i) for i in range(300)))
-        await settle(200)
+        await settle()
         await put(store, NODES, make_node("a"))
-        await settle(200)
+        await settle()
         assert task(store, 0).pending_reason == "no suitable node (insufficient resources on 1 node)"
         before = store.revision
         await put(store, NODES, make_node("b"))
-        await settle(200)
+        await settle()
         assert store.revision == before + 1, "the same words with another count"
 
 

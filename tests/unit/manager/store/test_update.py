@@ -18,7 +18,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
-from tests.support.clock import settle
+from tests.support.clock import run_iterations, settle
 from tests.support.store import FakeProposer, put, running_store
 
 LONG = "x" * 1_400_000
@@ -124,7 +124,7 @@ async def test_transactions_are_grouped_while_an_entry_is_in_flight() -> None:
     async with running_store(log) as store, asyncio.TaskGroup() as group:
         for number in range(50):
             group.create_task(put(store, TASKS, task(f"t{number}")))
-            await settle(3)
+            await run_iterations(3)
         assert len(log.sent) == 1
         log.release()
         await settle()
@@ -218,7 +218,7 @@ async def test_queue_byte_limit_applies_to_users_but_not_control_loops() -> None
 
         for number in range(80):
             group.create_task(store.update(large(str(number)), request_id=f"r{number}"))
-            await settle(1)
+            await run_iterations(1)
             if store._queue.is_full:
                 break
         with pytest.raises(SwarmError, match="too many writes"):

@@ -23,7 +23,7 @@ class Server:
         self.started.set()
         try:
             body = await request.read()
-            await settle(100)
+            await settle()
             if request.path == "/hang":
                 await asyncio.Event().wait()
             if request.path == "/attach":
@@ -82,6 +82,6 @@ async def test_complete_requests_get_a_response_and_then_the_connection_closes(s
 async def test_a_handler_is_cancelled_when_its_half_closed_client_leaves(server):
     async with server.send(post("/hang")):
         await server.started.wait()
-        await settle(200)
+        await settle()
         assert not server.ended.is_set()
     await asyncio.wait_for(server.ended.wait(), 10)

@@ -90,7 +90,7 @@ async def test_input_above_the_limit_is_not_read_until_the_connection_is_authent
         backend.setblocking(False)
         server.setblocking(False)
         relay = asyncio.gather(_relay_input(upload, backend, connection), receive())
-        await settle(500)
+        await settle()
         assert upload.read_bytes == UNAUTHENTICATED_INPUT_BYTES + READ_BYTES
         table.authenticate(connection, "digest")
         await relay

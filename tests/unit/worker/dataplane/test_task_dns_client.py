@@ -6,9 +6,10 @@ import asyncio
 import contextlib
 import random
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+from scripts.cluster import until
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.control import ControlServer
 from swarmpy.worker.dataplane.protocol import TaskGone, TaskNamespace, Tasks, TaskServed
@@ -50,18 +51,17 @@ class World:
         self.plane = Answering(self.server)
         await self.server.start(self.path, self.plane)
         await self.clock.advance(5.0)
-        await self.until(lambda: True)
+        await self.clock.advance(1.0)
         return self.plane
 
-    async def until(self, done: object) -> None:
-        """Let the machine's sockets have their turn until something is so."""
-        assert callable(done)
-        for _ in range(200):
+    async def advance_until(self, condition: Callable[[], object]) -> None:
+        """Advance the clock by a second before each poll, so that the client's retries fall due."""
+
+        async def poll() -> object:
             await self.clock.advance(1.0)
-            await asyncio.sleep(0)
-            if done():
-                return
-        raise AssertionError("it did not come to that")
+            return condition()
+
+        await until(poll)
 
 
 @contextlib.asynccontextmanager
@@ -85,7 +85,7 @@ async def test_registration_is_acknowledged() -> None:
         plane.problem = "not root"
         assert await it.names.serve(ONE) == "not root"
         it.names.erase("t1")
-        await it.until(lambda: len(plane.named) == 3)
+        await it.advance_until(lambda: len(plane.named) == 3)
         assert plane.named == [ONE, ONE, TaskGone(task_id="t1")]
 
 
@@ -94,7 +94,7 @@ async def test_registration_times_out_and_is_resent_after_connecting() -> None:
         assert "did not respond" in await it.names.serve(ONE)
         it.names.erase("t9")
         plane = await it.start()
-        await it.until(lambda: len(plane.named) == 2)
+        await it.advance_until(lambda: len(plane.named) == 2)
         assert plane.named == [ONE, TaskGone(task_id="t9")], "not all there are: the data plane keeps what it has"
 
 
@@ -107,7 +107,7 @@ async def test_all_namespaces_are_resent_to_a_new_data_plane() -> None:
         await it.server.close()
         it.names.erase("t1")
         plane = await it.start()
-        await it.until(lambda: plane.named)
+        await it.advance_until(lambda: plane.named)
         assert plane.named == [Tasks(tasks=(TWO,))]
 
 

@@ -15,7 +15,7 @@ from swarmpy.worker.executor.protocol import StartedProcess
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.standalone.streaming import stream_logs
-from tests.support.clock import settle
+from tests.support.clock import run_iterations, settle
 from tests.support.container_api import ContainerApiHarness, container_api
 from tests.support.task_executor import ScriptedExecutor
 from tests.unit.worker.standalone.test_lifecycle import record
@@ -45,7 +45,7 @@ class Logging(ScriptedExecutor):
             os.write(said, b"bye\n")
             os.close(said)
         self.logs.finish(assignment.id)
-        await settle(3)  # the network is still to be taken back
+        await run_iterations(3)  # the network is still to be taken back
 
 
 async def follow(node: ContainerApiHarness, *, follow: bool = True) -> bytes:

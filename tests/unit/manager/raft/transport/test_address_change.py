@@ -8,12 +8,13 @@ from typing import Any
 import grpc.aio
 import pytest
 
+from scripts.cluster import until
 from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.transport.handshake import make_hello
 from swarmpy.manager.raft.types import LogMetadata, RaftRole
 from swarmpy.rpc.dial import peer_channel
-from tests.support.raft_cluster import CLUSTER, TIMEOUT_S, ClusterMember, RaftCluster, cluster, pause, until
+from tests.support.raft_cluster import CLUSTER, TIMEOUT_S, ClusterMember, RaftCluster, cluster, pause
 
 
 async def agreed(running: RaftCluster, data: bytes) -> None:

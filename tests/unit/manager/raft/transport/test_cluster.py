@@ -10,6 +10,7 @@ import grpc
 import grpc.aio
 import pytest
 
+from scripts.cluster import until
 from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.api import RaftPeer, ReplicatedLog
@@ -24,7 +25,6 @@ from tests.support.raft_cluster import (
     ClusterMember,
     RaftCluster,
     cluster,
-    until,
 )
 from tests.support.raft_net import conf_change
 

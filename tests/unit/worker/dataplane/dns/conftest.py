@@ -7,7 +7,9 @@ from collections.abc import Callable, Mapping
 
 import uvloop
 
+from tests.support.clock import IdleAwareLoop
+
 
 def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Return the loops, by the names that test ids show."""
-    return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
+    return {"asyncio": IdleAwareLoop, "uvloop": uvloop.new_event_loop}

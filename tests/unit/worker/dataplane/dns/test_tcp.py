@@ -10,12 +10,12 @@ from collections.abc import AsyncIterator
 
 import dnslib
 
+from scripts.cluster import until
 from swarmpy.worker.dataplane.dns import tcp
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.tcp import DnsConnection, TcpServer
 from swarmpy.worker.dataplane.dns.view import HostDnsView
 from swarmpy.worker.dataplane.sockets import Port, bind_socket
-from tests.support.balancer import eventually
 from tests.support.clock import FakeClock, settle
 from tests.support.dns import make_zone, query, tcp_frame
 
@@ -176,10 +176,10 @@ async def test_reset_after_many_queries_raises_no_errors() -> None:
     asyncio.get_running_loop().set_exception_handler(lambda _, context: faults.append(context))
     async with tcp_server(FakeClock()) as fixture:
         sock = await reading_nothing(fixture, 1000)
-        await eventually(lambda: fixture.server.connections == 1)
+        await until(lambda: fixture.server.connections == 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         sock.close()
-        await eventually(lambda: fixture.server.connections == 0)
+        await until(lambda: fixture.server.connections == 0)
     assert faults == []
 
 

@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import (
     WAKE_TIMEOUT_S,
     AppProtocol,
@@ -17,7 +18,7 @@ from swarmpy.model.endpoints import (
     Transport,
 )
 from swarmpy.worker.dataplane.proxy.api import ListenKey
-from tests.support.balancer import SERVICE, TARGET, backend, echo, eventually, rig
+from tests.support.balancer import SERVICE, TARGET, backend, echo, rig
 from tests.support.http_peers import named_backend, read_response
 
 IDLE = {SERVICE: ServiceEndpoint(SERVICE, "web", scales_to_zero=True)}
@@ -27,9 +28,9 @@ async def test_waiting_client_is_reported_repeatedly_and_outlasts_the_usual_time
     async with rig() as made:
         made.balancer.apply(IDLE, {SERVICE: ()})
         reader, _ = await made.open()
-        await eventually(lambda: made.woken == [SERVICE])
+        await until(lambda: made.woken == [SERVICE])
         await made.clock.advance(WAKE_TIMEOUT_S - 20)
-        await eventually(lambda: made.woken == [SERVICE, SERVICE])
+        await until(lambda: made.woken == [SERVICE, SERVICE])
 
         def greet(_reader, writer):
             writer.write(b"awake")
@@ -44,7 +45,7 @@ async def test_waiting_clients_reach_the_first_task_a_few_at_a_time():
     async with rig() as made:
         made.balancer.apply(IDLE, {SERVICE: ()})
         clients = [await made.open() for _ in range(21)]
-        await eventually(lambda: made.counters().held == 21)
+        await until(lambda: made.counters().held == 21)
         made.set_ready_backends([await made.servers.start("task", echo)])
         assert made.counters("task").connections == 4
         for reader, writer in clients:
@@ -56,15 +57,15 @@ async def test_client_is_refused_if_no_task_starts():
     async with rig() as made:
         made.balancer.apply(IDLE, {SERVICE: ()})
         await made.open()
-        await eventually(lambda: bool(made.woken))
+        await until(lambda: bool(made.woken))
         await made.clock.advance(WAKE_TIMEOUT_S)
-        await eventually(lambda: made.counters().refused == 1)
+        await until(lambda: made.counters().refused == 1)
 
 
 async def test_other_services_are_not_reported():
     async with rig() as made:
         await made.open()
-        await eventually(lambda: made.counters().held == 1)
+        await until(lambda: made.counters().held == 1)
         assert made.woken == []
 
 
@@ -78,7 +79,7 @@ async def test_datagram_wakes_the_service_and_is_delivered():
             await made.balancer.listen(key, listener, SERVICE, ServicePort(TARGET, transport=Transport.UDP))
             made.balancer.apply(IDLE, {SERVICE: ()})
             client.sendto(b"first", key[:2])
-            await eventually(lambda: made.woken == [SERVICE])
+            await until(lambda: made.woken == [SERVICE])
             port = HostPort(TARGET, task.getsockname()[1], Transport.UDP)
             made.set_ready_backends([Backend("task", SERVICE, 1, "node", "127.0.0.1", (port,))])
             assert await asyncio.get_running_loop().sock_recv(task, 100) == b"first"

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol
-from tests.support.balancer import BalancerRig, Handler, close_connection, eventually, reset, rig
-from tests.support.clock import settle
+from tests.support.balancer import BalancerRig, Handler, close_connection, reset, rig
+from tests.support.clock import run_iterations, settle
 from tests.support.http_peers import ok, scripted_backend
 
 
@@ -28,7 +29,7 @@ def moody(rng: random.Random) -> Handler:
                 reset(writer)
                 return
             if rng.random() < 0.05:
-                await settle(5)
+                await run_iterations(5)
             writer.write(data)
             await writer.drain()
 
@@ -91,10 +92,10 @@ async def test_tcp_under_random_faults(seed: int) -> None:
                 await r.clock.advance(0.01)
                 r.set_ready_backends(backends)
         assert outcomes.count("whole") > 40
-        await eventually(lambda: r.counters().active == 0 and not r.servers.connections())
+        await until(lambda: r.counters().active == 0 and not r.servers.connections())
         assert r.balancer.busy() == frozenset()
         assert all(row.active == 0 for row in r.balancer.counters())
-        await eventually(lambda: descriptors() <= idle)
+        await until(lambda: descriptors() <= idle)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -123,7 +124,7 @@ async def test_http_under_random_faults(seed: int) -> None:
                 await writer.drain()
                 start = end
                 if rng.random() < 0.2:
-                    await settle(5)
+                    await run_iterations(5)
 
         async with asyncio.TaskGroup() as group:
             group.create_task(send())
@@ -142,7 +143,7 @@ async def test_http_under_random_faults(seed: int) -> None:
                 chosen = rng.sample(backends, 2)
                 r.set_ready_backends(chosen)
                 await settle()
-        await eventually(lambda: r.counters().active == 0 and not r.servers.connections())
+        await until(lambda: r.counters().active == 0 and not r.servers.connections())
         assert r.balancer.busy() == frozenset()
         assert (r.counters().failed, r.counters().refused) == (0, 0)
-        await eventually(lambda: descriptors() <= idle)
+        await until(lambda: descriptors() <= idle)

@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits
-from tests.support.balancer import SERVICE, TARGET, backend, eventually, rig
+from tests.support.balancer import SERVICE, TARGET, backend, rig
 from tests.support.http_peers import named_backend, ok, read_head, read_response, scripted_backend
 from tests.support.ports import free_port
 
@@ -34,7 +35,7 @@ async def test_a_client_without_a_request_occupies_no_backend() -> None:
         r.set_ready_backends([await r.servers.start("t", named_backend(b"t"))])
         _reader, writer = await r.open()
         writer.write(b"\r\n")
-        await eventually(lambda: r.counters().active == 1)
+        await until(lambda: r.counters().active == 1)
         assert r.servers.connections() == 0
         assert r.counters("t").connections == 0
 
@@ -109,7 +110,7 @@ async def test_upgraded_connection_is_tunnelled() -> None:
         writer.write_eof()
         async with asyncio.timeout(10):
             assert await reader.read(-1) == data
-        await eventually(lambda: not r.balancer.busy() and r.counters().active == 0)
+        await until(lambda: not r.balancer.busy() and r.counters().active == 0)
 
 
 async def test_http_2_with_prior_knowledge_is_tunnelled() -> None:
@@ -176,7 +177,7 @@ async def test_response_without_length_ends_at_eof() -> None:
         async with asyncio.timeout(20):
             assert (await reader.read(-1)).endswith(b"x" * 300_000)
         writer.close()
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
 
 
 @pytest.mark.parametrize("head", [b"GET / HTTP/1.0\r\n\r\n", b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n"])
@@ -188,7 +189,7 @@ async def test_connection_close_request_is_honored(head: bytes) -> None:
         async with asyncio.timeout(20):
             assert (await reader.read(-1)).endswith(b"t 0")
         writer.close()
-        await eventually(lambda: r.counters().active == 0 and r.servers.connections() == 0)
+        await until(lambda: r.counters().active == 0 and r.servers.connections() == 0)
 
 
 async def test_client_may_half_close_after_the_request() -> None:
@@ -197,13 +198,13 @@ async def test_client_may_half_close_after_the_request() -> None:
         r.set_ready_backends([backend("dead", free_port())])
         writer.write(GET)
         writer.write_eof()
-        await eventually(lambda: r.counters("dead").failed == 1)
+        await until(lambda: r.counters("dead").failed == 1)
         await r.clock.advance(1.1)  # the backends that failed are tried again
-        await eventually(lambda: r.counters("dead").failed == 2 or not r.counters().active)
+        await until(lambda: r.counters("dead").failed == 2 or not r.counters().active)
         r.set_ready_backends([await r.servers.start("t", named_backend(b"t"))])
         async with asyncio.timeout(20):
             assert (await reader.read(-1)).endswith(b"t 0")
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
 
 
 async def test_client_disconnect_mid_request_frees_the_backend() -> None:
@@ -211,9 +212,9 @@ async def test_client_disconnect_mid_request_frees_the_backend() -> None:
         r.set_ready_backends([await r.servers.start("t", named_backend(b"t"))])
         _reader, writer = await r.open()
         writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\nhalf")
-        await eventually(lambda: r.servers.connections() == 1)
+        await until(lambda: r.servers.connections() == 1)
         writer.close()
-        await eventually(lambda: r.counters().active == 0 and r.servers.connections() == 0)
+        await until(lambda: r.counters().active == 0 and r.servers.connections() == 0)
 
 
 @pytest.mark.parametrize(
@@ -238,7 +239,7 @@ async def test_unparsable_traffic_is_tunnelled(asked: bytes, answer: bytes) -> N
         writer.write(asked)
         assert await reader.readexactly(len(answer)) == answer
         writer.close()
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
 
 
 async def test_unparsable_data_after_a_request_goes_to_the_same_backend() -> None:
@@ -264,7 +265,7 @@ async def test_response_is_503_without_a_backend() -> None:
     async with rig(HTTP) as r:
         reader, writer = await r.open()
         writer.write(GET)
-        await eventually(lambda: r.counters().held == 1)
+        await until(lambda: r.counters().held == 1)
         await r.clock.advance(10.5)
         reply = await read_response(reader)
         assert (reply.status, reply.header("retry-after")) == ("HTTP/1.1 503 Service Unavailable", "1")
@@ -279,7 +280,7 @@ async def test_lingering_client_is_closed_after_a_timeout() -> None:
         assert (await read_response(reader)).status == "HTTP/1.1 503 Service Unavailable"
         assert r.counters().active == 1
         await r.clock.advance(2.5)
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
 
 
 async def test_shutdown_announces_close_and_closes_idle_clients() -> None:
@@ -297,7 +298,7 @@ async def test_shutdown_announces_close_and_closes_idle_clients() -> None:
         assert (await read_response(idle_reader)).header("connection") is None
         reader, writer = await r.open()
         writer.write(GET.replace(b"/", b"/slow", 1))
-        await eventually(lambda: r.servers.connections() == 2 and r.counters().active == 2)
+        await until(lambda: r.servers.connections() == 2 and r.counters().active == 2)
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
             group.create_task(r.stop_balancer())
             assert await idle_reader.read() == b""
@@ -314,7 +315,7 @@ async def test_shutdown_waits_for_newly_connected_clients() -> None:
         r.set_ready_backends([await r.servers.start("t", named_backend(b"t"))])
         reader, writer = await r.open()
         silent_reader, _ = await r.open()
-        await eventually(lambda: r.counters().active == 2)
+        await until(lambda: r.counters().active == 2)
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
             stopping = group.create_task(r.stop_balancer())
             await asyncio.sleep(0)

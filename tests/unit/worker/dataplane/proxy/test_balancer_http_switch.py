@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import random
+from functools import partial
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol
-from tests.support.balancer import BalancerRig, Handler, eventually, reset, rig
+from tests.support.balancer import BalancerRig, Handler, reset, rig
 from tests.support.balancer import backend as at_port
-from tests.support.clock import settle
+from tests.support.clock import run_iterations
 from tests.support.http_peers import named_backend, ok, read_head, read_response, scripted_backend
 from tests.support.ports import free_port
 
@@ -39,7 +41,7 @@ async def test_an_idle_client_is_detached_at_once_and_served_by_the_next_backend
         assert (await read_response(reader)).body.startswith(b"old")
         r.set_ready_backends([new])
         assert r.balancer.busy() == frozenset()
-        await eventually(lambda: r.servers.connections() == 0)
+        await until(lambda: r.servers.connections() == 0)
         assert r.counters().active == 1
         writer.write(request_bytes)
         assert (await read_response(reader)).body.startswith(b"new")
@@ -56,13 +58,13 @@ async def test_a_request_in_flight_is_answered_by_the_withdrawn_backend() -> Non
         r.set_ready_backends([await r.servers.start("old", scripted_backend(answer))])
         reader, writer = await r.open()
         writer.write(GET)
-        await eventually(lambda: r.servers.connections() == 1)
+        await until(lambda: r.servers.connections() == 1)
         r.set_ready_backends([await r.servers.start("new", named_backend(b"new"))])
         assert r.balancer.busy() == {"old"}
         release.set()
         assert (await read_response(reader)).body == b"old"
-        await eventually(lambda: not r.balancer.busy())
-        await eventually(lambda: r.busy_calls == [frozenset({"old"}), frozenset()])
+        await until(lambda: not r.balancer.busy())
+        await until(lambda: r.busy_calls == [frozenset({"old"}), frozenset()])
         writer.write(GET)
         assert (await read_response(reader)).body == b"new 0"
 
@@ -78,7 +80,7 @@ async def test_a_backend_that_closes_an_idle_connection_is_not_noticed() -> None
         for count in range(1, 4):
             writer.write(GET)
             assert (await read_response(reader)).body == b"once"
-            await eventually(lambda n: (r.counters("t").connections, r.counters("t").active) == (n, 0), count)
+            await until(partial(lambda n: (r.counters("t").connections, r.counters("t").active) == (n, 0), count))
         assert r.counters().active == 1
 
 
@@ -198,11 +200,11 @@ async def test_rolling_through_backends_under_load_loses_no_request() -> None:
             assert reply.status == "HTTP/1.1 200 OK"
             served.add(reply.body.split()[0])
             answers += 1
-            await settle(rng.choice((0, 0, 30)))
+            await run_iterations(rng.choice((0, 0, 30)))
 
     def slow(name: bytes) -> Handler:
         async def answer(_head: bytes, body: bytes) -> bytes:
-            await settle(rng.choice((0, 10, 50)))
+            await run_iterations(rng.choice((0, 10, 50)))
             return ok(name + b" %d" % len(body))
 
         return scripted_backend(answer)
@@ -214,13 +216,13 @@ async def test_rolling_through_backends_under_load_loses_no_request() -> None:
             for n in range(8):
                 group.create_task(client(r, POST if n % 2 else GET))
             for n in range(3):
-                await eventually(lambda goal: answers > goal, answers + 50)
+                await until(partial(lambda goal: answers > goal, answers + 50))
                 gone = current.pop(0)
                 current.append(await r.servers.start(f"b{n}", slow(b"b%d" % n)))
                 r.set_ready_backends(current)
-                await eventually(lambda task_id: task_id not in r.balancer.busy(), gone.task_id)
+                await until(partial(lambda task_id: task_id not in r.balancer.busy(), gone.task_id))
                 await r.servers.stop(gone.task_id)
-            await eventually(lambda goal: answers > goal, answers + 200)
+            await until(partial(lambda goal: answers > goal, answers + 200))
             stop.set()
         assert served == {b"a0", b"a1", b"a2", b"b0", b"b1", b"b2"}
         assert (r.counters().failed, r.counters().refused) == (0, 0)

@@ -10,10 +10,11 @@ import socket
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey, descriptor_budget
 from swarmpy.worker.dataplane.proxy.pool import DrainingTaskSet
-from tests.support.balancer import SERVICE, TARGET, BalancerRig, backend, close_connection, echo, eventually, rig
+from tests.support.balancer import SERVICE, TARGET, BalancerRig, backend, close_connection, echo, rig
 from tests.support.clock import settle
 from tests.support.ports import free_port
 
@@ -47,7 +48,7 @@ async def test_connections_beyond_the_limit_are_refused(limits: BalancerLimits) 
         await expect_refusal(r)
         assert (r.counters().refused, r.counters().active, r.counters().connections) == (1, 2, 2)
         await close_connection(open_ones[0][1])
-        await eventually(lambda: r.counters().active == 1)
+        await until(lambda: r.counters().active == 1)
         reader, writer = await r.open()
         await ping(reader, writer)
         await close_connection(open_ones[1][1])
@@ -57,9 +58,9 @@ async def test_connections_beyond_the_limit_are_refused(limits: BalancerLimits) 
 async def test_hold_timeout_fires_on_a_previously_idle_balancer() -> None:
     async with rig(limits=BalancerLimits(hold_s=5.0, drain_s=0.0)) as r:
         for _ in range(2):
-            await eventually(lambda: r.balancer.is_idle)
+            await until(lambda: r.balancer.is_idle)
             reader, writer = await r.open()
-            await eventually(lambda: r.counters().active == 1)
+            await until(lambda: r.counters().active == 1)
             assert not r.balancer.is_idle
             await r.clock.advance(6.0)
             with contextlib.suppress(ConnectionResetError):
@@ -71,7 +72,7 @@ async def test_idle_connection_is_evicted_at_the_service_limit() -> None:
     async with rig(limits=BalancerLimits(max_connections=4, reclaim_idle_s=30.0, drain_s=0.0)) as r:
         r.set_ready_backends([await r.servers.start("t", echo)])
         silent_reader, _ = await r.open()
-        await eventually(lambda: r.counters().active == 1)
+        await until(lambda: r.counters().active == 1)
         reader, writer = await r.open()
         await ping(reader, writer)
         await r.clock.advance(29.0)
@@ -95,7 +96,7 @@ async def test_service_may_use_only_half_of_the_free_capacity() -> None:
         other = ListenKey("127.0.0.1", sock.getsockname()[1])
         await r.balancer.listen(other, sock, "other", ServicePort(TARGET))
         clients = [await asyncio.open_connection(*other[:2]) for _ in range(2)]
-        await eventually(lambda: [row.active for row in r.balancer.counters() if not row.task_id] == [4, 2])
+        await until(lambda: [row.active for row in r.balancer.counters() if not row.task_id] == [4, 2])
         await expect_refusal(r)
         for _, writer in clients:
             await close_connection(writer)
@@ -106,12 +107,12 @@ async def test_service_above_its_share_loses_idle_connections() -> None:
         r.set_ready_backends([await r.servers.start("t", echo)])
         for _ in range(4):
             await r.open()
-        await eventually(lambda: r.counters().active == 4)
+        await until(lambda: r.counters().active == 4)
         sock = socket.create_server(("127.0.0.1", 0))
         other = ListenKey("127.0.0.1", sock.getsockname()[1])
         await r.balancer.listen(other, sock, "other", ServicePort(TARGET))
         clients = [await asyncio.open_connection(*other[:2]) for _ in range(2)]
-        await eventually(lambda: [row.active for row in r.balancer.counters() if not row.task_id] == [4, 2])
+        await until(lambda: [row.active for row in r.balancer.counters() if not row.task_id] == [4, 2])
         await r.clock.advance(31.0)
         await ping(*await r.open())
         assert (r.counters().reclaimed, r.counters().active) == (2, 3)
@@ -122,7 +123,7 @@ async def test_service_above_its_share_loses_idle_connections() -> None:
 async def test_number_of_waiting_clients_is_limited() -> None:
     async with rig(limits=BalancerLimits(max_held=1, drain_s=0.0)) as r:
         _reader, first = await r.open()
-        await eventually(lambda: r.counters().held == 1)
+        await until(lambda: r.counters().held == 1)
         await expect_refusal(r)
         assert (r.counters().refused, r.counters().held, r.counters().active) == (1, 1, 1)
         await close_connection(first)
@@ -131,10 +132,10 @@ async def test_number_of_waiting_clients_is_limited() -> None:
 async def test_waiting_client_that_disconnects_is_dropped() -> None:
     async with rig() as r:
         _reader, writer = await r.open()
-        await eventually(lambda: r.counters().held == 1)
+        await until(lambda: r.counters().held == 1)
         await close_connection(writer)
         await r.clock.advance(1.5)
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
 
 
 async def test_idle_timeout_closes_idle_connections() -> None:
@@ -201,11 +202,11 @@ async def test_withdrawn_backend_is_busy_until_its_connections_close() -> None:
         await ping(reader, writer)
         assert (r.counters("old").active, r.counters("new").active) == (2, 1)
         await close_connection(connections[0][1])
-        await eventually(lambda: r.counters("old").active == 1)
+        await until(lambda: r.counters("old").active == 1)
         assert r.balancer.busy() == {"old"}
         await close_connection(connections[1][1])
-        await eventually(lambda: not r.balancer.busy())
-        await eventually(lambda: r.busy_calls == [frozenset({"old"}), frozenset()])
+        await until(lambda: not r.balancer.busy())
+        await until(lambda: r.busy_calls == [frozenset({"old"}), frozenset()])
         assert [row.task_id for row in r.balancer.counters()] == ["", "new"]
         await close_connection(writer)
 
@@ -231,7 +232,7 @@ async def test_a_backend_that_is_ready_again_is_not_busy_any_more() -> None:
         await ping(reader, writer)
         assert r.counters("t").active == 1
         await close_connection(writer)
-        await eventually(lambda: r.counters("t").active == 0)
+        await until(lambda: r.counters("t").active == 0)
         assert r.balancer.busy() == frozenset()
 
 
@@ -245,7 +246,7 @@ async def test_removing_the_service_withdraws_its_backends() -> None:
         assert r.balancer.busy() == {"t"}
         await ping(reader, writer)
         await close_connection(writer)
-        await eventually(lambda: not r.balancer.busy())
+        await until(lambda: not r.balancer.busy())
 
 
 def test_a_task_is_busy_while_any_of_its_ports_is() -> None:

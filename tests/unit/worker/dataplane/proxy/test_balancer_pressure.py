@@ -13,8 +13,9 @@ from typing import Any
 import httptools
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol
-from tests.support.balancer import BalancerRig, Handler, close_connection, eventually, reset, rig
+from tests.support.balancer import BalancerRig, Handler, close_connection, reset, rig
 from tests.support.http_peers import named_backend, read_head, read_response
 
 HTTP = AppProtocol.HTTP
@@ -65,7 +66,7 @@ async def test_slow_client_applies_backpressure_to_the_backend(
         r.set_ready_backends([await r.servers.start("t", large(head, *headers))])
         reader, writer = await slow_client(r)
         writer.write(request_bytes)
-        await eventually(lambda: r.counters("t").bytes_out > 1 << 18)
+        await until(lambda: r.counters("t").bytes_out > 1 << 18)
         assert r.counters("t").bytes_out < LARGE_BYTES
         assert (await reader.readuntil(b"\r\n\r\n")).startswith(head[:12])
         total = 0
@@ -73,7 +74,7 @@ async def test_slow_client_applies_backpressure_to_the_backend(
             total += len(data)
         assert total == LARGE_BYTES
         await close_connection(writer)
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
         assert r.counters().failed == 0
 
 
@@ -86,7 +87,7 @@ async def test_client_reset_mid_response_frees_the_backend() -> None:
         writer.write(GET)
         await reader.readuntil(b"\r\n\r\n")
         reset(writer)
-        await eventually(lambda: r.counters().active == 0 and r.servers.connections() == 0)
+        await until(lambda: r.counters().active == 0 and r.servers.connections() == 0)
         assert r.counters().failed == 1
 
 
@@ -109,7 +110,7 @@ async def test_backend_reset_mid_response_resets_the_client(request_bytes: bytes
         release.set()
         with pytest.raises(ConnectionResetError):
             await reader.read()
-        await eventually(lambda: r.counters().failed == 1)
+        await until(lambda: r.counters().failed == 1)
 
 
 async def test_tunnel_to_a_dead_backend_is_aborted_on_write() -> None:
@@ -128,7 +129,7 @@ async def test_tunnel_to_a_dead_backend_is_aborted_on_write() -> None:
             while True:
                 writer.write(b"more" * 1000)
                 await writer.drain()
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
         assert r.counters().failed == 1
 
 
@@ -158,7 +159,7 @@ async def test_descriptor_exhaustion_returns_503_immediately() -> None:
     async with rig(HTTP) as r, asyncio.timeout(DEADLINE_S):
         r.set_ready_backends([await r.servers.start("t", named_backend(b"t"))])
         reader, writer = await r.open()
-        await eventually(lambda: r.counters().active == 1)
+        await until(lambda: r.counters().active == 1)
         with no_descriptors():
             writer.write(GET)
             reply = await read_response(reader)

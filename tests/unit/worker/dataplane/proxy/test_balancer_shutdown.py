@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits
-from tests.support.balancer import eventually, rig
+from tests.support.balancer import rig
 from tests.support.clock import settle
 from tests.support.http_peers import named_backend, ok, read_head, read_response, scripted_backend
 
@@ -41,7 +42,7 @@ async def test_new_clients_are_served_with_connection_close_during_drain() -> No
     async with rig(HTTP, PATIENT) as r, asyncio.timeout(DEADLINE_S):
         r.set_ready_backends([await r.servers.start("t", named_backend(b"t"))])
         _reader, idle = await r.open()
-        await eventually(lambda: r.counters().active == 1)
+        await until(lambda: r.counters().active == 1)
         async with asyncio.TaskGroup() as tasks:
             draining = tasks.create_task(r.drain())
             await settle()
@@ -121,7 +122,7 @@ async def test_only_the_last_pipelined_response_announces_close() -> None:
         r.set_ready_backends([await r.servers.start("t", scripted_backend(answer))])
         reader, writer = await r.open()
         writer.write(GET + GET)
-        await eventually(lambda: r.servers.connections() == 1)
+        await until(lambda: r.servers.connections() == 1)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(r.drain())
             await settle()
@@ -219,9 +220,9 @@ async def test_client_awaiting_a_response_is_not_idle() -> None:
         r.set_ready_backends([await r.servers.start("t", scripted_backend(answer))])
         _waiting, waiting_writer = await r.open()
         waiting_writer.write(GET.replace(b"/", b"/slow", 1))
-        await eventually(lambda: r.servers.connections() == 1)
+        await until(lambda: r.servers.connections() == 1)
         idle, _ = await r.open()
-        await eventually(lambda: r.counters().active == 2)
+        await until(lambda: r.counters().active == 2)
         await r.clock.advance(31.0)
         reader, writer = await r.open()
         writer.write(GET)

@@ -5,25 +5,17 @@ from __future__ import annotations
 import asyncio
 import collections
 import socket
+from functools import partial
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey
 from swarmpy.worker.dataplane.proxy.proxy_socket import LINGER_RESET
-from tests.support.balancer import (
-    SERVICE,
-    TARGET,
-    BalancerRig,
-    Handler,
-    backend,
-    close_connection,
-    eventually,
-    reset,
-    rig,
-)
-from tests.support.clock import settle
+from tests.support.balancer import SERVICE, TARGET, BalancerRig, Handler, backend, close_connection, reset, rig
+from tests.support.clock import run_iterations
 from tests.support.ports import free_port
 
 
@@ -53,7 +45,7 @@ async def test_connections_are_balanced_round_robin() -> None:
         answers = [await ask(r) for _ in range(9)]
         assert answers[:3] * 3 == answers
         assert sorted(answers[:3]) == [b"t0", b"t1", b"t2"]
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
         assert (r.counters().connections, r.counters("t1").connections) == (9, 3)
         assert (r.counters().bytes_out, r.counters("t1").bytes_out) == (18, 6)
 
@@ -88,7 +80,7 @@ async def test_each_direction_closes_independently() -> None:
         async with asyncio.timeout(20):
             assert await received == b"question"
             assert await reader.read() == b"answer to question"
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
         await close_connection(writer)
         assert r.counters().failed == 0
 
@@ -180,7 +172,7 @@ async def test_large_transfers_arrive_intact_in_both_directions() -> None:
             group.create_task(send())
             echoed = group.create_task(reader.read(-1))
         assert echoed.result() == data
-        await eventually(lambda: r.counters().active == 0)
+        await until(lambda: r.counters().active == 0)
         assert (r.counters().bytes_in, r.counters().bytes_out) == (len(data), len(data))
         await close_connection(writer)
 
@@ -202,7 +194,7 @@ async def test_a_stalled_reader_stops_the_sender() -> None:
         previous = -1
         while previous != sent["bytes"]:  # until nothing moves any more
             previous = sent["bytes"]
-            await settle(500)
+            await run_iterations(500)
         pending = [len(connection.client.pending) for connection in r.balancer._shared.connections]
         assert 0 < previous < 200 << 20
         assert 0 < pending[0] <= 1 << 16
@@ -218,7 +210,7 @@ async def test_data_sent_before_a_backend_exists_is_delivered() -> None:
     async with rig() as r:
         reader, writer = await r.open()
         writer.write(b"early")
-        await eventually(lambda: r.counters().held == 1)
+        await until(lambda: r.counters().held == 1)
         r.set_ready_backends([await r.servers.start("t", says(b"hello "))])
         async with asyncio.timeout(20):
             assert await reader.readexactly(11) == b"hello early"
@@ -241,7 +233,7 @@ async def test_a_backend_that_does_not_listen_yet_is_tried_again() -> None:
         port = free_port()
         r.set_ready_backends([backend("t", port)])
         reader, writer = await r.open()
-        await eventually(lambda: r.counters("t").failed > 0)
+        await until(lambda: r.counters("t").failed > 0)
         await r.servers.start("t", says(b"up"), port)
         await r.clock.advance(1.5)
         async with asyncio.timeout(20):
@@ -261,7 +253,7 @@ async def test_a_connect_that_takes_too_long_is_tried_on_the_next_backend() -> N
     async with rig() as r:
         r.set_ready_backends([backend("stuck", stuck.getsockname()[1]), await r.servers.start("t", says(b"ok"))])
         reader, writer = await r.open()
-        await eventually(lambda: r.counters("stuck").active == 1)
+        await until(lambda: r.counters("stuck").active == 1)
         await r.clock.advance(3.5)
         async with asyncio.timeout(20):
             assert await reader.readexactly(2) == b"ok"
@@ -284,9 +276,9 @@ async def test_waiting_clients_are_served_in_arrival_order() -> None:
             _reader, writer = await r.open()
             writer.write(b"%d" % n)
             writers.append(writer)
-            await eventually(lambda held: r.counters().held == held, n + 1)
+            await until(partial(lambda held: r.counters().held == held, n + 1))
         r.set_ready_backends([await r.servers.start("t", handler)])
-        await eventually(lambda: len(order) == 5)
+        await until(lambda: len(order) == 5)
         assert order == [b"0", b"1", b"2", b"3", b"4"]
         for writer in writers:
             await close_connection(writer)
@@ -295,7 +287,7 @@ async def test_waiting_clients_are_served_in_arrival_order() -> None:
 async def test_without_a_backend_clients_are_closed_after_a_while() -> None:
     async with rig() as r:
         reader, writer = await r.open()
-        await eventually(lambda: r.counters().held == 1)
+        await until(lambda: r.counters().held == 1)
         await r.clock.advance(9.0)
         assert r.counters().active == 1
         await r.clock.advance(1.5)
@@ -310,11 +302,11 @@ async def test_refusing_backends_do_not_prolong_the_wait() -> None:
     async with rig() as r:
         r.set_ready_backends([backend("dead", free_port())])
         reader, writer = await r.open()
-        await eventually(lambda: r.counters("dead").failed > 0)
+        await until(lambda: r.counters("dead").failed > 0)
         for _ in range(11):
             failed = r.counters("dead").failed
             await r.clock.advance(1.1)
-            await eventually(lambda before: r.counters("dead").failed > before or not r.counters().active, failed)
+            await until(partial(lambda before: r.counters("dead").failed > before or not r.counters().active, failed))
         assert (r.counters().active, r.counters().held, r.counters().refused) == (0, 1, 1)
         with pytest.raises(ConnectionResetError):
             await reader.read()
@@ -324,7 +316,7 @@ async def test_refusing_backends_do_not_prolong_the_wait() -> None:
 async def test_removing_the_service_rejects_waiting_clients() -> None:
     async with rig() as r:
         reader, writer = await r.open()
-        await eventually(lambda: r.counters().held == 1)
+        await until(lambda: r.counters().held == 1)
         r.balancer.remove_service(SERVICE)
         with pytest.raises(ConnectionResetError):
             async with asyncio.timeout(20):
@@ -385,7 +377,7 @@ async def test_a_client_that_resets_before_it_is_accepted_holds_no_backend() -> 
         r.set_ready_backends([await r.servers.start("t", deaf)])
         with socket.create_connection(r.key[:2]) as client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
-        await eventually(lambda: r.counters().failed == 1)
+        await until(lambda: r.counters().failed == 1)
         assert r.counters().active == 0
         over.set()
 

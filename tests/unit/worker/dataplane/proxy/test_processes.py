@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol, Backend, ServicePort
 from swarmpy.model.version_counts import REPORT_INTERVAL_S
 from swarmpy.worker.dataplane.balancer_processes import channel, messages
@@ -21,7 +22,7 @@ from swarmpy.worker.dataplane.balancer_processes.launcher import POLL_INTERVAL_S
 from swarmpy.worker.dataplane.balancer_processes.server import serve
 from swarmpy.worker.dataplane.protocol import encode
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey, TrafficCounterRow
-from tests.support.balancer import SERVICE, TARGET, BackendServers, backend, close_connection, echo, eventually
+from tests.support.balancer import SERVICE, TARGET, BackendServers, backend, close_connection, echo
 from tests.support.clock import FakeClock, settle
 from tests.support.http_peers import named_backend, read_response
 
@@ -132,7 +133,7 @@ async def test_withdrawn_task_is_busy_until_no_process_has_connections() -> None
         n.ready([await n.task("old")])
         here, there = await n.served(2)
         await close_connection(here[1])
-        await eventually(lambda: n.peers.connections() == 1)
+        await until(lambda: n.peers.connections() == 1)
         assert (await n.row("old")).connections == 2
         n.ready([await n.task("new")])
         assert n.balancers.busy() == {"old"}
@@ -143,7 +144,7 @@ async def test_withdrawn_task_is_busy_until_no_process_has_connections() -> None
         assert (await n.row("new")).connections == 2
         await speaks(there)
         await close_connection(there[1])
-        await eventually(lambda: n.said_busy == frozenset())
+        await until(lambda: n.said_busy == frozenset())
 
 
 async def test_connections_of_a_removed_service_continue() -> None:
@@ -155,7 +156,7 @@ async def test_connections_of_a_removed_service_continue() -> None:
         for stream in streams:
             await speaks(stream)
             await close_connection(stream[1])
-        await eventually(lambda: n.said_busy == frozenset())
+        await until(lambda: n.said_busy == frozenset())
 
 
 async def test_backend_list_larger_than_the_socket_buffer_reaches_the_child() -> None:
@@ -164,10 +165,10 @@ async def test_backend_list_larger_than_the_socket_buffer_reaches_the_child() ->
         n.ready([first])
         streams = await n.served(2)
         n.ready([backend(f"task{number}", first.ports[0].port) for number in range(2000)])
-        await eventually(lambda: n.said_busy == frozenset({"a"}))
+        await until(lambda: n.said_busy == frozenset({"a"}))
         for _, writer in streams:
             await close_connection(writer)
-        await eventually(lambda: n.said_busy == frozenset())  # the child has read all: till then it gets no client
+        await until(lambda: n.said_busy == frozenset())  # the child has read all: till then it gets no client
         await n.served(2)
         assert n.sources == ["1", "2"] * 2
         assert [(await n.row(task_id)).connections for task_id in ("task0", "task1")] == [1, 1]
@@ -198,7 +199,7 @@ async def test_dead_child_loses_only_its_connections_and_is_replaced() -> None:
         assert (await n.row()).connections == 2
         with capture_logs() as logs:
             n.children[0].cancel()
-            await eventually(lambda: bool(logs))
+            await until(lambda: bool(logs))
         with pytest.raises(ConnectionResetError):
             await there[0].read()
         await speaks(here)
@@ -214,11 +215,11 @@ async def test_hung_child_gets_few_connections_and_is_replaced() -> None:
     async with node(1, hangs=True) as n:
         n.ready([await n.task("a")])
         streams = [await n.open() for _ in range(200)]
-        await eventually(lambda: len(n.sources) > 150)
+        await until(lambda: len(n.sources) > 150)
         for _, writer in streams:
             await close_connection(writer)
         n.ready([])
-        await eventually(lambda: not n.peers.connections())
+        await until(lambda: not n.peers.connections())
         assert n.balancers.busy() == {"a"}
         await n.clock.advance((MAX_MISSED_HEARTBEATS + 1) * messages.HEARTBEAT_INTERVAL_S)
         assert n.children[0].done()
@@ -234,7 +235,7 @@ async def test_unsent_data_for_a_child_is_bounded(monkeypatch: pytest.MonkeyPatc
         await settle()
         for _ in range(10):
             n.ready([backend(f"task{number}", 1) for number in range(500)])
-        await eventually(n.children[0].done)
+        await until(n.children[0].done)
 
 
 async def test_shutdown_waits_for_children_to_announce_close() -> None:
@@ -266,7 +267,7 @@ async def test_tcp_ports_stay_open_until_children_have_announced_close() -> None
             writer.write(GET)
             await read_response(reader)
         await close_connection(here[1])
-        await eventually(lambda: not n.balancers.has_connections())
+        await until(lambda: not n.balancers.has_connections())
         draining = group.create_task(n.balancers.drain())
         await settle()
         assert plain.fileno() >= 0
@@ -282,7 +283,7 @@ async def test_child_that_starts_during_shutdown_is_not_awaited() -> None:
         watching = asyncio.create_task(child.watch())
         await child.stop(messages.ShutdownPhase.ANNOUNCE, 1.0)
         theirs.sendall(encode(messages.Counts(rows=(TrafficCounterRow(SERVICE, TARGET),))))
-        await eventually(lambda: bool(child.rows))
+        await until(lambda: bool(child.rows))
         async with asyncio.timeout(60):
             await child.stop(messages.ShutdownPhase.CLOSE, 1.0)
     assert await watching == "closed by the peer"

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import AppProtocol
 from swarmpy.model.stats_report import Traffic
 from swarmpy.worker.dataplane.balancer_processes.traffic import TrafficBuffer, merge_traffic
-from tests.support.balancer import SERVICE, close_connection, echo, eventually, rig
+from tests.support.balancer import SERVICE, close_connection, echo, rig
 from tests.support.http_peers import ok, read_head
 
 
@@ -58,7 +59,7 @@ async def test_a_withdrawn_task_reports_its_last_errors_once():
     async with rig(AppProtocol.HTTP) as made:
         made.set_ready_backends([await made.servers.start("bad", responding(b""))])
         await request(made)
-        await eventually(lambda: not made.balancer.has_connections())
+        await until(lambda: not made.balancer.has_connections())
         made.set_ready_backends([])
 
         assert take(made, "connections", "errors") == {"": (1, 1), "bad": (1, 1)}

@@ -6,13 +6,15 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.model.endpoints import Backend, HostPort, ServicePort, Transport
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.balancer import LoadBalancer
-from tests.support.balancer import SERVICE, eventually
+from tests.support.balancer import SERVICE
 from tests.support.clock import FakeClock
 from tests.support.ports import free_port
 
@@ -101,7 +103,7 @@ class Rig:
 
     async def answer(self, client: socket.socket, *, to: str = "127.0.0.1") -> bytes:
         async with asyncio.timeout(DEADLINE_S):
-            await eventually(readable, client)
+            await until(partial(readable, client))
         data, source = client.recvfrom(65536)
         assert source[:2] == (to, self.port)
         return data
@@ -162,7 +164,7 @@ async def test_without_a_backend_datagrams_are_dropped_and_counted() -> None:
     async with rig() as r:
         client = r.client()
         r.send(client, b"lost")
-        await eventually(lambda: r.row().refused == 1)
+        await until(lambda: r.row().refused == 1)
         r.ready([r.echo("a")])
         assert await r.ask(client, b"found") == b"a found"
 
@@ -174,7 +176,7 @@ async def test_withdrawn_backend_may_respond_but_gets_no_new_datagrams() -> None
         r.ready([a])
         asks, asked_before = r.client(), r.client()
         r.send(asks, b"slow")
-        await eventually(lambda: len(a.asked) == 1)
+        await until(lambda: len(a.asked) == 1)
         a.silent = False
         assert await r.ask(asked_before, b"quick") == b"a quick"
         a.asked.pop()
@@ -186,7 +188,7 @@ async def test_withdrawn_backend_may_respond_but_gets_no_new_datagrams() -> None
         a.answer()
         assert await r.answer(asks) == b"a slow"
         await r.clock.advance(1.1)
-        await eventually(lambda: not r.balancer.busy())
+        await until(lambda: not r.balancer.busy())
 
 
 async def test_backend_without_pending_requests_is_not_busy() -> None:
@@ -223,7 +225,7 @@ async def test_datagrams_are_dropped_if_all_backends_refuse() -> None:
         client = r.client()
         r.send(client, b"1")
         r.send(client, b"2")
-        await eventually(lambda: r.row().refused >= 1 and r.row().active == 0)
+        await until(lambda: r.row().refused >= 1 and r.row().active == 0)
 
 
 async def test_refused_datagram_is_sent_to_each_backend_once() -> None:
@@ -235,7 +237,7 @@ async def test_refused_datagram_is_sent_to_each_backend_once() -> None:
             r._echoes.remove(echo)
             echo.close()
         r.send(r.client(), b"1")
-        await eventually(lambda: r.row().refused == 1 and r.row().active == 0)
+        await until(lambda: r.row().refused == 1 and r.row().active == 0)
         assert [r.row(name).failed for name in ("one", "two")] == [1, 1]
 
 
@@ -249,7 +251,7 @@ async def test_datagram_is_held_until_a_backend_listens() -> None:
         late.close()
         client = r.client()
         r.send(client, b"1")
-        await eventually(lambda: r.row().refused == 1)
+        await until(lambda: r.row().refused == 1)
         r.echo("there").listen_at(place)
         assert await r.answer(client) == b"there 1"
 
@@ -266,7 +268,7 @@ async def test_idle_flows_expire() -> None:
 
         async with asyncio.timeout(DEADLINE_S):
             while not await forgotten():  # the balancer looks round by the loop's own clock
-                await eventually(lambda: True)
+                await until(lambda: True)
 
 
 async def test_a_service_has_a_bounded_number_of_clients() -> None:
@@ -276,7 +278,7 @@ async def test_a_service_has_a_bounded_number_of_clients() -> None:
         await r.ask(first, b"1")
         await r.ask(second, b"2")
         r.send(third, b"3")
-        await eventually(lambda: r.row().refused == 1)
+        await until(lambda: r.row().refused == 1)
         await r.clock.advance(1.1)
         assert await r.ask(third, b"4") == b"a 4"
         assert (r.row().reclaimed, r.row().active) == (1, 2)
@@ -308,7 +310,7 @@ async def test_pending_responses_are_delivered_before_shutdown() -> None:
         r.ready([a])
         client = r.client()
         r.send(client, b"slow")
-        await eventually(lambda: len(a.asked) == 1)
+        await until(lambda: len(a.asked) == 1)
         async with asyncio.TaskGroup() as tasks:
             ending = tasks.create_task(r.close())
             await asyncio.sleep(0)
