@@ -11,6 +11,9 @@ from swarmpy.errors import invalid
 CONTROL_PORT: Final = 2377
 BOOTSTRAP_OFFSET: Final = 1
 USER_PORT: Final = 2376
+VXLAN_PORT: Final = 4789
+TASK_PORTS: Final = range(20000, 30000)
+"""The host ports through which other nodes reach a node's tasks."""
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
 
@@ -39,7 +42,7 @@ def is_data_path_port(port: int) -> bool:
 
     Encrypted networks use a second port next to it. The range stays below the ephemeral ports.
     """
-    return not port or 1024 <= port < 20000
+    return not port or 1024 <= port < TASK_PORTS.start
 
 
 def parse_address(text: str, what: str, default_port: int = CONTROL_PORT) -> Address:

@@ -16,13 +16,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from swarmpy import legacy_messages
+from swarmpy.addresses import TASK_PORTS
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, HostPort, PublishMode, ServicePort, Transport
 from swarmpy.model.states import enum_name
 from swarmpy.reasons import Reason
 
-PORT_RANGE: Final = range(20000, 30000)
+PORT_RANGE: Final = TASK_PORTS
 """Ports from 30000 up are reserved for the cluster's published service ports."""
 
 BLOCK_SIZE: Final = 100

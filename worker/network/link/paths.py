@@ -10,13 +10,13 @@ from typing import Final
 
 import structlog
 
+from swarmpy.addresses import VXLAN_PORT
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.worker.network.link import names
 
 _log = structlog.get_logger()
 _TASK_ID: Final = re.compile(r"[\w-][\w.-]*", re.ASCII)
-VXLAN_PORT: Final = 4789
 _ENCRYPTED_PORT_OFFSET: Final = 1
 """Offset from the VXLAN port of plain networks to that of encrypted ones."""
 ENCRYPTED_PORT: Final = VXLAN_PORT + _ENCRYPTED_PORT_OFFSET

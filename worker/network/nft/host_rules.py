@@ -21,6 +21,7 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import Final, Literal
 
+from swarmpy.addresses import VXLAN_PORT
 from swarmpy.worker.machine.netfilter.batch import (
     MessageType,
     NetfilterHook,
@@ -70,7 +71,6 @@ from swarmpy.worker.machine.netfilter.matches import (
     to_loopback,
 )
 from swarmpy.worker.network.link.names import COMMON_PREFIX
-from swarmpy.worker.network.link.paths import VXLAN_PORT
 from swarmpy.worker.network.snapshot import PrivatePort
 
 LAYOUT: Final = 7
