@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import SwarmError
 from swarmpy.proxies import read_proxies
+from swarmpy.security.tls_client import client_context
 from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ async def open_request(
     *,
     environ: Mapping[str, str],
     timeout_s: float,
-    create_tls_context: Callable[[], ssl.SSLContext] | None = None,
+    create_tls_context: Callable[[], ssl.SSLContext] = client_context,
     is_url_encoded: bool = False,
 ) -> AsyncIterator[aiohttp.ClientResponse]:
     """POST bytes or a form, or GET if there is no body, on a new connection. Redirects are not followed.
@@ -55,7 +56,7 @@ async def open_request(
     Args:
         environ: the environment variables, for `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
         timeout_s: covers the block too, which reads the response.
-        create_tls_context: replaces the default context; it runs in a thread.
+        create_tls_context: runs in a thread.
         is_url_encoded: send the URL exactly as given, since re-encoding breaks a signed one.
 
     Raises:
@@ -70,11 +71,11 @@ async def open_request(
 
     try:
         proxy = read_proxies({}, environ, "the environment").for_url(url)
-        tls = None if create_tls_context is None else await asyncio.to_thread(create_tls_context)
+        tls = await asyncio.to_thread(create_tls_context)
         resolver = cast("AbstractResolver", ThreadedDnsResolver(timeout_s))
         async with (
             asyncio.timeout(timeout_s),
-            aiohttp.ClientSession(connector=aiohttp.TCPConnector(resolver=resolver, ssl=tls or True)) as session,
+            aiohttp.ClientSession(connector=aiohttp.TCPConnector(resolver=resolver, ssl=tls)) as session,
             session.request(
                 "GET" if body is None else "POST",
                 yarl.URL(url, encoded=is_url_encoded),

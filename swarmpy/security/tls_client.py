@@ -2,8 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from pathlib import Path
+from typing import Final
+
+SYSTEM_BUNDLES: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+)
+"""Where Debian, Red Hat and SUSE keep their root certificates."""
 
 
 def client_context(
@@ -34,7 +43,16 @@ def client_context(
     elif ca_file or ca_pem is not None:
         context.load_verify_locations(cafile=ca_file or None, cadata=ca_pem)
     else:
-        context.load_default_certs()
+        _load_system_roots(context)
     if cert_file:
         context.load_cert_chain(cert_file, key_file or None)
     return context
+
+
+def _load_system_roots(context: ssl.SSLContext) -> None:
+    """Load OpenSSL's default roots. The release archive's OpenSSL has none, so it takes the distribution's."""
+    paths = ssl.get_default_verify_paths()
+    if paths.cafile or paths.capath or os.environ.keys() & {paths.openssl_cafile_env, paths.openssl_capath_env}:
+        context.load_default_certs()
+    elif bundle := next(filter(os.path.exists, SYSTEM_BUNDLES), None):
+        context.load_verify_locations(bundle)
