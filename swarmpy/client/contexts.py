@@ -79,18 +79,19 @@ def parse_context(name: str, url: str, description: str = "", token_file: str = 
         raise invalid(f"invalid state directory {slash + path!r}: use only letters, digits and _./+@-")
     hosts: list[SshHost] = []
     for text in authority.split(","):
-        hosts.append(_parse_host(text, hosts[-1].user if hosts else ""))
+        hosts.append(parse_ssh_host(text, hosts[-1].user if hosts else ""))
     if len(hosts) > MAX_HOSTS:
         raise invalid(f"a context may have at most {MAX_HOSTS} hosts: list only managers")
     return RemoteContext(name, tuple(dict.fromkeys(hosts)), f"/{path}" if path else "", description)
 
 
-def _parse_host(text: str, default_user: str) -> SshHost:
+def parse_ssh_host(text: str, default_user: str = "", syntax: str = URL_FORMAT) -> SshHost:
+    """Parse `[USER@]HOST[:PORT]`. An error advises to use `syntax`."""
     if ":" in text.rpartition("@")[0]:
         raise invalid("a context URL cannot contain a password: use an SSH key, or type the password when ssh asks")
     found = re.fullmatch(_HOST, text, re.ASCII)
     if found is None or (found["ipv6"] and not _is_ipv6(found["ipv6"])):
-        raise invalid(f"invalid SSH host {text!r}: use {URL_FORMAT}")
+        raise invalid(f"invalid SSH host {text!r}: use {syntax}")
     if found["port"] and not 0 < int(found["port"]) < 65536:
         raise invalid(f"invalid port in {text!r}: use a number from 1 to 65535")
     return SshHost(found["name"] or found["ipv6"], found["user"] or default_user, int(found["port"] or 0))
@@ -169,6 +170,10 @@ class ContextStore:
     def create(self, context: RemoteContext | UserPortContext) -> None:
         if context.name == DEFAULT_CONTEXT or self._read(_file_name(context.name)) is not None:
             raise SwarmError(Code.ALREADY_EXISTS, f'context "{context.name}" already exists: choose another name')
+        self.save(context)
+
+    def save(self, context: RemoteContext | UserPortContext) -> None:
+        """Store a context, replacing any of the same name."""
         stored = {"url": context.url, "description": context.description}
         if isinstance(context, UserPortContext):
             stored["token_file"] = context.token_file

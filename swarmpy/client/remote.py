@@ -229,6 +229,10 @@ class RemoteSockets:
     def context(self) -> RemoteContext:
         return self._connection.context
 
+    @property
+    def manager_host(self) -> SshHost | None:
+        return self._connection.manager_host
+
     async def check_control(self) -> None:
         """Choose a manager. If it is another one than before, end the connection to the old one."""
         async with self._lock:
