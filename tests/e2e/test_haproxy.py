@@ -184,6 +184,8 @@ async def test_redirects_stay_below_a_stripped_prefix(rig):
         f"http://{HOST}/sub/": "/docs/sub/",
         f"http://{HOST}:{TARGET}": "/docs/",
         f"https://{HOST}/x": f"https://{HOST}/docs/x",
+        f"http://{HOST}:{TARGET}/docs/x": "/docs/x",
+        f"https://{HOST}:{TARGET}/x": "/docs/x",
         "/docs/docs/": "/docs/docs/docs/",  # the request's path, as the task saw it, with a slash
     }
     unchanged = ("/docs", "/docs/x", "relative", "//other.test/x", f"http://{HOST}.other/", f"http://{HOST}:9/")
@@ -205,6 +207,20 @@ async def test_forwarded_headers_are_accepted_only_from_trusted_proxies(rig):
     await rig.set_routes(SECURE, trusted_proxies=("127.0.0.0/8",))
     headers = (await seen_by_task(rig, HOST, "/", *claims))["headers"]
     assert (headers["x-forwarded-for"], headers["x-forwarded-proto"]) == (f"10.1.2.3, {LOCALHOST}", "https")
+    headers = (await seen_by_task(rig, HOST, "/", "X-Forwarded-Proto: wss"))["headers"]
+    assert headers["x-forwarded-proto"] == "https"
+
+
+async def test_a_connection_is_not_upgraded_to_a_tunnel_for_further_requests(rig):
+    await rig.set_routes(plain())
+    refused = ("h2c", "H2C", "websocket, h2c", "websocket\r\nUpgrade: h2c", "h2c-14", "h2", "HTTP/2.0", "TLS/1.2")
+    for protocol in refused:
+        offer = ("Connection: Upgrade", f"Upgrade: {protocol}", "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==")
+        headers = (await seen_by_task(rig, HOST, "/", *offer))["headers"]
+        assert headers.get("upgrade", "websocket") == "websocket", protocol  # HAProxy 3.0 removes only `h2c` itself
+    for protocol in ("tcp", "SPDY/3.1"):
+        headers = (await seen_by_task(rig, HOST, "/", "Connection: Upgrade", f"Upgrade: {protocol}"))["headers"]
+        assert headers["upgrade"] == protocol
 
 
 async def test_allow_lists_match_the_client_address(rig):

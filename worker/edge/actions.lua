@@ -109,10 +109,12 @@ end)
 core.register_action("restore_prefix", {"http-res"}, function(txn)
     local location, prefix = txn.sf:res_fhdr("location"), txn:get_var("txn.prefix")
     local scheme, authority, target = location:match("^(%a*:?)//([^/?#]*)(.*)$$")
+    local names_task_port = false
     if scheme then
         local host, port = authority:lower():match("^([^:]*):?(%d*)$$")
-        local is_ours = port == "" or port == txn:get_var("txn.task_port") or authority == txn:get_var("txn.authority")
-        if host ~= txn:get_var("txn.host") or not is_ours then
+        local is_public = port == "" or authority == txn:get_var("txn.authority")
+        names_task_port = not is_public and port == txn:get_var("txn.task_port")
+        if host ~= txn:get_var("txn.host") or not (is_public or names_task_port) then
             return
         end
         target = target:sub(1, 1) == "/" and target or "/" .. target
@@ -123,10 +125,11 @@ core.register_action("restore_prefix", {"http-res"}, function(txn)
     end
     -- A task that honors X-Forwarded-Prefix has added the prefix itself. One that only appends a slash has not.
     local path = target:match("^[^?#]*")
-    if path == txn:get_var("txn.path") .. "/" or (path .. "/"):sub(1, #prefix + 1) ~= prefix .. "/" then
+    local lacks_prefix = path == txn:get_var("txn.path") .. "/" or (path .. "/"):sub(1, #prefix + 1) ~= prefix .. "/"
+    if lacks_prefix or names_task_port then
         -- Without the scheme and port, which a task knows only from its own side, unless it asks for HTTPS.
-        local is_upgrade = scheme == "https:" and txn:get_var("txn.scheme") == "http"
+        local is_upgrade = scheme == "https:" and txn:get_var("txn.scheme") == "http" and not names_task_port
         local origin = is_upgrade and "https://" .. authority or ""
-        txn.http:res_set_header("location", origin .. prefix .. target)
+        txn.http:res_set_header("location", origin .. (lacks_prefix and prefix or "") .. target)
     end
 end)
