@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 import structlog
 
+from swarmpy.addresses import VXLAN_PORT
 from swarmpy.clock import Clock
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
@@ -41,7 +42,7 @@ from swarmpy.worker.network.kernel_sync import KernelNetworkSync
 from swarmpy.worker.network.kernel_thread import NetworkThread
 from swarmpy.worker.network.keys import NetworkKeySync
 from swarmpy.worker.network.link.forwarding import Neighbour
-from swarmpy.worker.network.link.paths import VXLAN_PORT, NodeNetworkConfig, save_vxlan_port
+from swarmpy.worker.network.link.paths import NodeNetworkConfig, save_vxlan_port
 from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
 from swarmpy.worker.network.lost_tasks import LostTaskMonitor, TaskConnections
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
