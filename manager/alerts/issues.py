@@ -8,8 +8,8 @@ from typing import Final
 
 from swarmpy.manager.alerts import advice
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
-from swarmpy.manager.certificates.routes import edge_settings, serves_routes
 from swarmpy.manager.certificates.status import certificate_statuses
+from swarmpy.manager.policy.routes import edge_settings, serves_routes
 from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView

@@ -11,11 +11,12 @@ from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.manager.access.visibility import may_see, unfiltered, visible
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.certificates.keys import read_secret
+from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.tables import SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.endpoints import PublishMode, Transport
-from swarmpy.model.route import RouteSpec, TlsMode
+from swarmpy.model.route import TlsMode
 from swarmpy.model.route_claims import claims_of_others
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -40,7 +41,7 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
     changed = [route for route in spec.routes if route not in before]
     if not changed:
         return
-    if (added := len(spec.routes) - len(before)) > 0 and added + sum(1 for _ in _all_routes(view)) > MAX_ROUTES:
+    if (added := len(spec.routes) - len(before)) > 0 and added + sum(1 for _ in all_routes(view)) > MAX_ROUTES:
         raise precondition(f"a swarm can have at most {MAX_ROUTES} routes: remove some, or use a wildcard host")
     routed = [service for service in view.all(SERVICES) if service.spec.routes]
     claims = claims_of_others(filter(may_see, routed), service_id)
@@ -169,16 +170,12 @@ def route_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     for other in (service.spec for service in view.all(SERVICES)) if spec.routes else (spec,):
         for port in other.endpoint.ports:
             is_edge_port = port.transport is Transport.TCP and port.published in (edge.http_port, edge.https_port)
-            if is_edge_port and any(_all_routes(view)):
+            if is_edge_port and any(all_routes(view)):
                 yield (
                     f"service {other.name} publishes port {port.published}, which routes also need: publish another "
                     "port, or have an admin change --route-http-port and --route-https-port with `swarmpy swarm "
                     "update`"
                 )
-
-
-def _all_routes(view: StoreView) -> Iterator[RouteSpec]:
-    return (route for service in view.all(SERVICES) for route in service.spec.routes)
 
 
 def _is_among(name: str, *names: str) -> bool:

@@ -13,11 +13,12 @@ from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.certificates.needs import Need, needed_certificates
 from swarmpy.manager.certificates.orders import EdgeNodes
-from swarmpy.manager.certificates.routes import Need, all_routes, edge_settings, needed_certificates
 from swarmpy.manager.certificates.rows import update_row
 from swarmpy.manager.certificates.status import replace_secret_fix, route_statuses
 from swarmpy.manager.policy.route_tasks import with_ready_tasks
+from swarmpy.manager.policy.routes import all_routes, edge_settings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS, SERVICES
 from swarmpy.manager.store.transaction import Transaction

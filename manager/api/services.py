@@ -14,7 +14,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
-from swarmpy.manager.api.cluster import get_cluster, require_spec_features
+from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
 from swarmpy.manager.api.jobs import update_job_runs
@@ -44,6 +44,7 @@ from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.hook import HookState, hook_job_name, is_hook_job, owner_name
 from swarmpy.model.restrictions import keep_restrictions

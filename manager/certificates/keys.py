@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.ids import RandomBytes
-from swarmpy.manager.certificates.routes import find_secret
+from swarmpy.manager.policy.routes import find_secret
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster

@@ -18,13 +18,14 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.acme_api import AcmeApi, AcmeSettings, RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.keys import read_secret, seal_key, unseal_key
-from swarmpy.manager.certificates.routes import acme_directory, edge_settings
+from swarmpy.manager.certificates.needs import acme_directory
 from swarmpy.manager.certificates.rows import store_certificate, store_failure, update_row
 from swarmpy.manager.certificates.schedule import renewal_time
+from swarmpy.manager.policy.routes import edge_settings
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS
+from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.certificate import ACME_ACCOUNT, Certificate, IssuerKey, PendingOrder
 from swarmpy.model.route_status import EdgeNodeStatus
@@ -175,11 +176,10 @@ class AcmeOrders:
             key_pem, url = new_key_pem(), ""
 
             def begin(tx: Transaction) -> PendingOrder:
-                (cluster,) = tx.all(CLUSTERS)
                 intent = PendingOrder(
                     source=source,
                     sealed_key=seal_key(tx, host, key_pem, self._random_bytes),
-                    placed_at=self._clock.now() if cluster.feature_level >= features.CERTIFICATE_RENEWAL else 0.0,
+                    placed_at=self._clock.now() if cluster_level(tx) >= features.CERTIFICATE_RENEWAL else 0.0,
                 )
                 update_row(tx, host, order=intent)
                 return intent
@@ -215,7 +215,7 @@ class AcmeOrders:
             problem = f"the CA did not respond within {CALL_TIMEOUT_S:g} s"
             raise IssuanceError(problem, _RETRIED, is_transient=True) from error
         except Exception as error:
-            # The library raises almost any exception for a malformed response, and a CA must not stop the leader.
+            # The library raises almost any exception for a malformed response, which must fail only this order.
             log.warning("acme_call_failed", exc_info=error)
             raise IssuanceError(f"the request to the CA failed: {type(error).__name__}: {error}", _RETRIED) from error
 

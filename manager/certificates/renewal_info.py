@@ -13,8 +13,8 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
+from swarmpy.manager.certificates.needs import Need
 from swarmpy.manager.certificates.orders import AcmeOrders, acme_settings
-from swarmpy.manager.certificates.routes import Need
 from swarmpy.manager.certificates.rows import update_row
 from swarmpy.manager.certificates.schedule import DAY_S, HOUR_S, next_window_check, renewal_time_in_window
 from swarmpy.manager.store.store import Store

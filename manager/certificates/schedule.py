@@ -8,7 +8,7 @@ from typing import Final
 
 from swarmpy.backoff import exponential_s
 from swarmpy.manager.certificates.acme_api import RenewalWindow
-from swarmpy.manager.certificates.routes import ACME_PREFIX, Need
+from swarmpy.manager.certificates.needs import ACME_PREFIX, Need
 from swarmpy.model.certificate import Certificate, IssuanceFailure, PendingOrder
 from swarmpy.model.route import TlsMode
 

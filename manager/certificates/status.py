@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.manager.certificates.routes import Need, all_routes, edge_settings, need_of
+from swarmpy.manager.certificates.needs import Need, need_of
+from swarmpy.manager.policy.routes import all_routes, edge_settings
 from swarmpy.manager.store.tables import CERTIFICATES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.certificate import Certificate

@@ -13,7 +13,6 @@ import structlog
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
-from swarmpy.manager.certificates.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
@@ -30,6 +29,7 @@ from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
 from swarmpy.manager.dispatcher.templates import TaskTemplateCache
 from swarmpy.manager.dispatcher.volume_claims import VolumeClaimRecorder
+from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS

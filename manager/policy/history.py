@@ -10,9 +10,9 @@ from typing import Final
 import msgspec
 
 from swarmpy.manager.policy.update_policy import PAUSED
-from swarmpy.manager.store.tables import CLUSTERS, DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS
+from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
@@ -34,7 +34,7 @@ _RUN_OUTCOMES: Final = {
 
 def keeps_history(view: StoreView) -> bool:
     """Return whether all managers can store history."""
-    return any(cluster.feature_level >= features.RELEASES for cluster in view.all(CLUSTERS))
+    return cluster_level(view) >= features.RELEASES
 
 
 def spec_size_bytes(spec: ServiceSpec) -> int:
