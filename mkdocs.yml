@@ -63,6 +63,7 @@ nav:
   - Project:
       - project/CHANGELOG.md
       - project/SECURITY.md
+      - project/tests/GUARANTEES.md
       - project/CONTRIBUTING.md
       - Manager design: project/manager/DESIGN.md
       - Raft design: project/manager/raft/DESIGN.md
