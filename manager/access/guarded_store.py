@@ -52,7 +52,7 @@ class GuardedStore:
         recorders: run after the checks, for every caller.
     """
 
-    def __init__(self, store: Store, checks: Sequence[WriteHook] = (), recorders: Sequence[WriteHook] = ()) -> None:
+    def __init__(self, store: Store, checks: Sequence[WriteHook], recorders: Sequence[WriteHook]) -> None:
         self._store, self._checks, self._recorders = store, checks, recorders
 
     @property

@@ -46,7 +46,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
     """
 
     def __init__(
-        self, store: Store, clock: Clock, read_barrier: Callable[[], Awaitable[None]], audit: AuditTrail | None = None
+        self, store: Store, clock: Clock, read_barrier: Callable[[], Awaitable[None]], audit: AuditTrail | None
     ) -> None:
         self._store, self._clock, self._read_barrier, self._audit = store, clock, read_barrier, audit
         self._up_to_date_at_s = clock.monotonic()

@@ -32,7 +32,8 @@ def check_roles(view: StoreView, caller: Principal, changes: Sequence[RowChange[
         _check_labeled(caller, change)
     removed_services = {change.id for change in labeled if change.table is tables.SERVICES and change.after is None}
     for change in changes:
-        if change.table.scope is Scope.SERVICE and (change.after or change.before).service_id in removed_services:
+        row: Any = change.after or change.before
+        if change.table.scope is Scope.SERVICE and row.service_id in removed_services:
             continue
         if change.table.scope is not Scope.STACK:
             _check_other(view, caller, change, changes)

@@ -11,7 +11,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.errors import invalid
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.advice import issue_for
 from swarmpy.manager.access.caller import current_caller
@@ -70,14 +70,6 @@ DnsQuery = Callable[[Task, bytes], Awaitable[tuple[bytes, str]]]
 """Sends a DNS query to a task's name server; returns the response and the server's address."""
 
 
-async def _no_worker(task: Task, query: bytes) -> tuple[bytes, str]:  # a callback
-    raise SwarmError(Code.UNAVAILABLE, "no worker is connected to this manager: try again")
-
-
-def _no_scheduler() -> SchedulerQueries:
-    raise SwarmError(Code.UNAVAILABLE, "no scheduler is available on this manager: try again")
-
-
 class ControlServicer(control_pb2_grpc.ControlServicer):
     """Serves the control API from one store."""
 
@@ -90,11 +82,11 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         join_addr: str,
         consensus: RaftStatusReporter,
         demotion_blocker: DemotionCheck,
-        scheduler: Callable[[], SchedulerQueries] = _no_scheduler,
-        query_dns: DnsQuery = _no_worker,
-        disk_usage: Callable[[], Mapping[str, float]] = dict,
-        route_problems: Callable[[], Mapping[str, Sequence[str]]] = dict,
-        silent_nodes: Callable[[], Mapping[str, float]] = dict,
+        scheduler: Callable[[], SchedulerQueries],
+        query_dns: DnsQuery,
+        disk_usage: Callable[[], Mapping[str, float]],
+        route_problems: Callable[[], Mapping[str, Sequence[str]]],
+        silent_nodes: Callable[[], Mapping[str, float]],
     ) -> None:
         """`query_dns` sends a DNS query to a task's name server. For the last three, see `find_issues`."""
         self._disk_usage, self._route_problems, self._silent_nodes = disk_usage, route_problems, silent_nodes

@@ -123,10 +123,10 @@ _BY_NAME_AND_STACK: Final[tuple[IndexDefinition[Any], ...]] = (
     IndexDefinition("stack", lambda row: row.spec.labels.get(STACK_LABEL, "").casefold(), normalize=str.casefold),
 )
 
-CLUSTERS: Final = Table(1, "clusters", "cluster", Cluster, Scope.PUBLIC, 1)
-NODES: Final = Table(2, "nodes", "node", Node, Scope.PUBLIC, 1, (_by_name(unique=False), _BY_GROUP))
-SERVICES: Final = Table(3, "services", "service", Service, Scope.STACK, 1, _BY_NAME_AND_STACK)
-SERVICE_VERSIONS: Final = Table(
+CLUSTERS: Final[Table[Cluster]] = Table(1, "clusters", "cluster", Cluster, Scope.PUBLIC, 1)
+NODES: Final[Table[Node]] = Table(2, "nodes", "node", Node, Scope.PUBLIC, 1, (_by_name(unique=False), _BY_GROUP))
+SERVICES: Final[Table[Service]] = Table(3, "services", "service", Service, Scope.STACK, 1, _BY_NAME_AND_STACK)
+SERVICE_VERSIONS: Final[Table[ServiceVersion]] = Table(
     4,
     "service_versions",
     "service version",
@@ -137,7 +137,7 @@ SERVICE_VERSIONS: Final = Table(
     is_derived=True,
     shared_texts=("service_id",),
 )
-TASKS: Final = Table(
+TASKS: Final[Table[Task]] = Table(
     5,
     "tasks",
     "task",
@@ -161,14 +161,18 @@ TASKS: Final = Table(
     ),
     shared_values=("slot", "version", "created_at", "host_ports", "closed_ports", "pending_causes"),
 )
-CONFIGS: Final = Table(6, "configs", "config", Config, Scope.STACK, features.CONFIGS, _BY_NAME_AND_STACK)
-NETWORKS: Final = Table(7, "networks", "network", Network, Scope.STACK, features.NETWORKS, _BY_NAME_AND_STACK)
-ATTACHMENTS: Final = Table(
+CONFIGS: Final[Table[Config]] = Table(6, "configs", "config", Config, Scope.STACK, features.CONFIGS, _BY_NAME_AND_STACK)
+NETWORKS: Final[Table[Network]] = Table(
+    7, "networks", "network", Network, Scope.STACK, features.NETWORKS, _BY_NAME_AND_STACK
+)
+ATTACHMENTS: Final[Table[ContainerAttachment]] = Table(
     8, "attachments", "attachment", ContainerAttachment, Scope.ADMIN, features.ATTACHMENTS, (_by("node_id"),)
 )
-SECRETS: Final = Table(9, "secrets", "secret", Secret, Scope.STACK, features.SECRETS, _BY_NAME_AND_STACK)
-PAYLOADS: Final = Table(10, "payloads", "payload", Payload, Scope.CUSTOM, features.FILES, is_derived=True)
-VOLUME_CLAIMS: Final = Table(
+SECRETS: Final[Table[Secret]] = Table(9, "secrets", "secret", Secret, Scope.STACK, features.SECRETS, _BY_NAME_AND_STACK)
+PAYLOADS: Final[Table[Payload]] = Table(
+    10, "payloads", "payload", Payload, Scope.CUSTOM, features.FILES, is_derived=True
+)
+VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
     11,
     "volume_claims",
     "volume claim",
@@ -183,13 +187,15 @@ VOLUME_CLAIMS: Final = Table(
     ),
     shared_texts=("service", "source", "node_id", "node_name"),
 )
-ALERT_RECEIVERS: Final = Table(
+ALERT_RECEIVERS: Final[Table[AlertReceiver]] = Table(
     12, "alert_receivers", "alert receiver", AlertReceiver, Scope.ADMIN, features.ALERTS, (_by_name(),)
 )
-ALERTS: Final = Table(13, "alerts", "alert", Alert, Scope.ADMIN, features.ALERTS, (_by("receiver_id"),))
-CERTIFICATES: Final = Table(14, "certificates", "certificate", Certificate, Scope.CUSTOM, features.ROUTES)
-ISSUER_KEYS: Final = Table(15, "issuer_keys", "issuer key", IssuerKey, Scope.ADMIN, features.ROUTES)
-SERVICE_HISTORY: Final = Table(
+ALERTS: Final[Table[Alert]] = Table(13, "alerts", "alert", Alert, Scope.ADMIN, features.ALERTS, (_by("receiver_id"),))
+CERTIFICATES: Final[Table[Certificate]] = Table(
+    14, "certificates", "certificate", Certificate, Scope.CUSTOM, features.ROUTES
+)
+ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", IssuerKey, Scope.ADMIN, features.ROUTES)
+SERVICE_HISTORY: Final[Table[HistoryEntry]] = Table(
     16,
     "service_history",
     "earlier version",
@@ -199,7 +205,7 @@ SERVICE_HISTORY: Final = Table(
     (_by("service_id"),),
     is_derived=True,
 )
-DEPLOY_RECORDS: Final = Table(
+DEPLOY_RECORDS: Final[Table[DeployRecord]] = Table(
     17,
     "deploy_records",
     "deploy record",
@@ -209,8 +215,8 @@ DEPLOY_RECORDS: Final = Table(
     (_by("stack"),),
     is_derived=True,
 )
-USERS: Final = Table(18, "users", "user", User, Scope.ADMIN, features.USERS, (_by_name(),))
-TOKENS: Final = Table(
+USERS: Final[Table[User]] = Table(18, "users", "user", User, Scope.ADMIN, features.USERS, (_by_name(),))
+TOKENS: Final[Table[Token]] = Table(
     19,
     "tokens",
     "token",
@@ -219,9 +225,13 @@ TOKENS: Final = Table(
     features.USERS,
     (_by_name(unique=False), _by("digest", unique=True), _by("user_id"), _by("issuer_id")),
 )
-JOIN_TOKENS: Final = Table(21, "join_tokens", "join token", LimitedJoinToken, Scope.ADMIN, features.JOIN_TOKEN_LIMITS)
-SSO_ISSUERS: Final = Table(22, "sso_issuers", "issuer", Issuer, Scope.ADMIN, features.USERS, (_by_name(),))
-AUDIT_RECORDS: Final = Table(
+JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(
+    21, "join_tokens", "join token", LimitedJoinToken, Scope.ADMIN, features.JOIN_TOKEN_LIMITS
+)
+SSO_ISSUERS: Final[Table[Issuer]] = Table(
+    22, "sso_issuers", "issuer", Issuer, Scope.ADMIN, features.USERS, (_by_name(),)
+)
+AUDIT_RECORDS: Final[Table[AuditRecord]] = Table(
     20,
     "audit_records",
     "audit record",
@@ -230,4 +240,6 @@ AUDIT_RECORDS: Final = Table(
     features.USERS,
     shared_texts=("user", "token_id", "source", "call", "result"),
 )
-AUDIT_LOG_HEAD: Final = Table(23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN, features.USERS)
+AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(
+    23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN, features.USERS
+)

@@ -12,7 +12,7 @@ import pytest
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2 as types
-from swarmpy.errors import SwarmError, precondition
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.store.store import Store
@@ -114,13 +114,22 @@ async def api() -> AsyncIterator[ControlApiHarness]:
     )
     async with running_store() as store:
         await put(store, CLUSTERS, cluster)
-        report = RaftStatusReporter(store, "m1", no_logs)
-        yield ControlApiHarness(
-            store,
-            ControlServicer(
-                store, FakeClock(), random_source(), no_logs, JOIN_ADDRESS, report, reason_manager_is_needed
-            ),
-        )
+        yield ControlApiHarness(store, control_servicer(store, FakeClock(), random_source(), store))
+
+
+def control_servicer(
+    api_store: Any, clock: Any, random_bytes: Any, store: Store, node_id: str = "m1"
+) -> ControlServicer:
+    """Return the servicer of a manager that has no workers, scheduler or stats. `api_store` is `store` or guards it."""
+
+    def unavailable(*args: Any) -> Any:
+        raise SwarmError(Code.UNAVAILABLE, "this manager has no scheduler and no workers")
+
+    status = RaftStatusReporter(store, node_id, no_logs)
+    parts = (no_logs, JOIN_ADDRESS, status, reason_manager_is_needed, unavailable, unavailable)
+    return ControlServicer(
+        api_store, clock, random_bytes, *parts, disk_usage=dict, route_problems=dict, silent_nodes=dict
+    )
 
 
 async def set_feature_level(harness: ControlApiHarness, level: int) -> None:

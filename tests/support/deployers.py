@@ -59,7 +59,7 @@ class GuardedApis:
     """The write APIs, on a store that applies the allow-list to the current caller."""
 
     def __init__(self, store, *checks):
-        self.store, self.guarded = store, GuardedStore(store, checks=(*checks, check_changes))
+        self.store, self.guarded = store, GuardedStore(store, checks=(*checks, check_changes), recorders=())
         parts = (self.guarded, FakeClock(), random_source())
         self.services, self.networks = ServicesApi(*parts), NetworksApi(*parts)
         self.secrets, self.configs = ConfigOrSecretApi(SECRET, *parts), ConfigOrSecretApi(CONFIG, *parts)

@@ -26,8 +26,6 @@ from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import LeaderForwarder
-from swarmpy.manager.api.raft_status import RaftStatusReporter
-from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
@@ -40,7 +38,7 @@ from swarmpy.model.spec import STACK_LABEL
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.security.x509 import new_root
-from tests.support.api import JOIN_ADDRESS, no_logs, reason_manager_is_needed
+from tests.support.api import control_servicer
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.oidc import FakeIssuer
@@ -97,11 +95,10 @@ async def access_api():
         (state_dir / "run").mkdir()
         harness = AccessHarness(state_dir, store, stack)
         clock, random_bytes = harness.clock, random_source()
-        guarded = GuardedStore(store, (check_roles, check_changes, check_quotas))
-        status = RaftStatusReporter(store, "m1", no_logs)
-        callers = CallerInterceptor(store, clock, harness.read_barrier)
+        guarded = GuardedStore(store, (check_roles, check_changes, check_quotas), ())
+        callers = CallerInterceptor(store, clock, harness.read_barrier, None)
         server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(), callers))
-        control = ControlServicer(guarded, clock, random_bytes, no_logs, JOIN_ADDRESS, status, reason_manager_is_needed)
+        control = control_servicer(guarded, clock, random_bytes, store)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
         audit = AuditTrail(store, clock, lambda record: store.update(lambda tx: audit_log.append(tx, record)))

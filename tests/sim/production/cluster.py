@@ -15,9 +15,7 @@ from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.allocator.allocator import Allocator
-from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.routes_servicer import RoutesServicer
-from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
@@ -40,7 +38,7 @@ from swarmpy.rpc.convert import from_proto, unpack
 from swarmpy.security.names import CertificateSubject
 from tests.sim.production.virtual_time import LoopClock
 from tests.sim.production.worker import TICK_S, Observer, Process, Worker
-from tests.support.api import JOIN_ADDRESS, no_logs, reason_manager_is_needed
+from tests.support.api import control_servicer
 from tests.support.cluster import random_source
 from tests.support.store import put, running_store
 
@@ -53,11 +51,8 @@ class SimulatedCluster:
         self.store, self.clock, self._group = store, LoopClock(), group
         self.workers = {name: Worker(name, self.clock, observer) for name in NODE_NAMES}
         self._random_bytes, self._request_ids = random_source(), itertools.count(1)
-        self._api_store = GuardedStore(store, (check_roles, check_changes))
-        status = RaftStatusReporter(store, MANAGER, no_logs)
-        self._control = ControlServicer(
-            self._api_store, self.clock, self._random_bytes, no_logs, JOIN_ADDRESS, status, reason_manager_is_needed
-        )
+        self._api_store = GuardedStore(store, (check_roles, check_changes), ())
+        self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
         self._term: list[asyncio.Task] = []
 
     async def elect_leader(self) -> None:

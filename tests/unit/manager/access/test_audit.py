@@ -41,7 +41,7 @@ class Audited:
     def __init__(self, store):
         self.store, self.clock, self.has_leader = store, FakeClock(), True
         self.trail = trail.AuditTrail(store, self.clock, self._append)
-        self.api = GuardedStore(store, recorders=[self.trail.record_changes])
+        self.api = GuardedStore(store, checks=(), recorders=[self.trail.record_changes])
 
     async def _append(self, record):
         if not self.has_leader:

@@ -160,7 +160,7 @@ async def test_an_operator_may_undo_a_deploy_but_not_replace_its_record(api):
         in (await expect_error(client.services.update(service, scaled, deploy_id="2"))).message
     )
     with acting_as(Principal("otto", (grant("operator", "shop"),), method="/swarmpy.api.v1.Control/RollbackStack")):
-        await RollbacksApi(GuardedStore(api.store, (check_roles,)), api.clock).undo_deploy("shop", "r", force=False)
+        await RollbacksApi(GuardedStore(api.store, (check_roles,), ()), api.clock).undo_deploy("shop", "r", force=False)
     assert (await client.services.get("shop_web")).service.spec == first.spec
 
 
@@ -205,21 +205,21 @@ async def test_a_dry_run_does_not_confirm_a_guess_of_a_shared_secret(api):
 
 async def test_a_write_to_any_other_table_needs_an_admin(api):
     with acting_as(Principal("ci", (grant("deployer", "*"),))):
-        write = GuardedStore(api.store, (check_roles,)).update(lambda tx: tx.create(NODES, Node(id="n2")))
+        write = GuardedStore(api.store, (check_roles,), ()).update(lambda tx: tx.create(NODES, Node(id="n2")))
         assert "needs the admin role" in (await expect_error(write)).message
     assert not api.store.view().all(NODES)
 
 
 async def test_a_write_is_refused_if_its_token_was_revoked_after_authentication(api):
     with acting_as(Principal("ci", (grant("admin"),), token_id="revoked")):
-        write = GuardedStore(api.store).update(lambda tx: tx.create(NODES, Node(id="n2")))
+        write = GuardedStore(api.store, (), ()).update(lambda tx: tx.create(NODES, Node(id="n2")))
         assert (await expect_error(write)).code is Code.UNAUTHENTICATED
 
 
 async def test_a_request_id_does_not_return_another_callers_result(api):
     await api.user(grant("admin"))
     (token,) = api.store.view().all(TOKENS)
-    guarded = GuardedStore(api.store)
+    guarded = GuardedStore(api.store, (), ())
     assert await guarded.update(lambda tx: "theirs", request_id="r") == "theirs"
     with acting_as(Principal("ci", token.grants, token.id)):
         assert [await guarded.update(lambda tx, n=n: n, request_id="r") for n in (1, 2)] == [1, 1]
@@ -230,7 +230,7 @@ async def test_a_repeated_request_does_not_return_a_service_that_is_now_hidden_o
     service = await deploy(api, image_spec("shop"))
     anna = await api.admin.users.create("anna", [grant("operator", "shop")])
     token = (await api.admin.tokens.create("laptop", user="anna")).token
-    guarded = GuardedStore(api.store)
+    guarded = GuardedStore(api.store, (), ())
 
     async def repeat():
         with acting_as(Principal("anna", anna.grants, token.id)):
@@ -297,7 +297,7 @@ async def test_a_page_stops_after_a_bounded_number_of_hidden_rows(api):
     tasks = (Task(id=f"t{n}", service_id="hidden", spec_version=1, slot=n) for n in range(MAX_SCANNED_ROWS + 1))
     await put(api.store, TASKS, *tasks)
     with acting_as(Principal("ci", (grant("viewer", "shop"),))):
-        page = read_page(GuardedStore(api.store).view(), TASKS, pb.Page(), lambda task: True)
+        page = read_page(GuardedStore(api.store, (), ()).view(), TASKS, pb.Page(), lambda task: True)
     assert (page.rows, bool(page.next_page)) == ([], True)
 
 
@@ -373,7 +373,7 @@ async def test_a_watch_reports_the_removal_of_a_task_whose_service_is_gone(api):
             tx.delete(TASKS, f"task-{service.stack}")
             tx.delete(SERVICE_VERSIONS, f"{service.id}.1")
 
-    guarded, revision = GuardedStore(api.store), api.store.revision
+    guarded, revision = GuardedStore(api.store, (), ()), api.store.revision
     with acting_as(Principal("ci", (grant("viewer", "shop"),))), guarded.watch(TASKS) as early:
         await api.store.update(remove_everything)
         with guarded.watch(TASKS, since=revision) as resumed:

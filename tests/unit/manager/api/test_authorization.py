@@ -6,7 +6,6 @@ import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any
 
 import grpc
 import grpc.aio
@@ -15,11 +14,11 @@ import pytest
 
 from swarmpy.api.v1 import control_pb2, control_pb2_grpc, node_pb2, node_pb2_grpc, stats_pb2, stats_pb2_grpc
 from swarmpy.clock import SystemClock
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
 from swarmpy.manager.api.authorization import Authorizer, caller_node_id
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
 from swarmpy.manager.api.forwarding import CALLER_KEY
-from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
+from swarmpy.manager.api.servicer import HealthServicer
 from swarmpy.manager.stats.cluster_stats import ClusterStats
 from swarmpy.manager.stats.servicer import StatsServicer
 from swarmpy.manager.store.store import Store
@@ -37,6 +36,7 @@ from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject, spiffe_uri
 from swarmpy.security.x509 import RootCaKeyPair, issue, new_csr_pem, new_key_pem
 from swarmpy.worker.membership.new_cluster import NewClusterState
+from tests.support.api import control_servicer
 from tests.support.new_cluster import new_cluster_state
 from tests.support.store import running_store
 
@@ -87,13 +87,8 @@ class Port:
         return None
 
 
-UNUSED: Any = None
 MOUNT = Mount(type=MountType.VOLUME, source="v", target="/v", driver_options={"o": "password=x"})
 SECRETIVE = ServiceSpec(name="web", task=TaskSpec(container=ContainerSpec(env=("PASSWORD=x",), mounts=(MOUNT,))))
-
-
-def no_broker() -> Any:
-    raise SwarmError(Code.UNAVAILABLE, "no logs here")
 
 
 @asynccontextmanager
@@ -112,7 +107,7 @@ async def open_port(*, workers_read: bool = False) -> AsyncIterator[Port]:
         server = grpc.aio.server(
             interceptors=(AuthAndErrorInterceptor(admission.authorize), RedactionInterceptor()), options=SERVER
         )
-        control = ControlServicer(store, SystemClock(), os.urandom, no_broker, "", UNUSED, UNUSED)
+        control = control_servicer(store, SystemClock(), os.urandom, store)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(ClusterStats(store, SystemClock()), store), server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(node_pb2.HealthResponse), server)

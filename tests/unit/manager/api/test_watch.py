@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
-from swarmpy.manager.api.raft_status import RaftStatusReporter
-from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
-from tests.support.api import api, expect_error, no_logs, reason_manager_is_needed, web_spec
+from tests.support.api import api, control_servicer, expect_error, web_spec
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.store import put, running_store
@@ -42,15 +40,7 @@ async def test_watch_from_an_old_revision_fails_as_compacted() -> None:
     async with running_store() as store:
         await put(store, NODES, Node(id="n"))
         small = Store(store._proposer, history_changes=2)
-        servicer = ControlServicer(
-            small,
-            FakeClock(),
-            random_source(),
-            no_logs,
-            "",
-            RaftStatusReporter(small, "m1", no_logs),
-            reason_manager_is_needed,
-        )
+        servicer = control_servicer(small, FakeClock(), random_source(), small)
         for data in store._proposer.log:  # type: ignore[attr-defined]  # the fake one
             small.apply(1, data)
         await put(store, NODES, *(Node(id=f"n{i}") for i in range(5)))
