@@ -6,8 +6,13 @@ import os
 
 from swarmpy import log as logging
 from swarmpy.bootstrap import startup
-from swarmpy.bootstrap.core_dumps import exclude_memory_from_core_dumps
-from swarmpy.bootstrap.process import lock_directory, options, raise_open_files_limit, run
+from swarmpy.bootstrap.process import (
+    exclude_memory_from_core_dumps,
+    lock_directory,
+    options,
+    raise_open_files_limit,
+    run,
+)
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model import features

@@ -20,7 +20,7 @@ METHODS = ("match", "fullmatch", "search", "sub", "subn", "split", "findall", "f
 # Patterns that the check rejects or cannot evaluate, by module and source text, and why they are harmless.
 EXEMPT = {
     ("swarmpy/stack/files/dotenv.py", "_LINE"): "the end of the line always matches after an unquoted value",
-    ("swarmpy/stack/files/lookalikes.py", "_FREE_TEXT"): "sees at most 500 characters of one line",
+    ("swarmpy/stack/files/yaml_errors.py", "_FREE_TEXT"): "sees at most 500 characters of one line",
     ("swarmpy/stack/files/yaml_errors.py", r"':\\s.*:(\\s|$)'"): "sees at most 500 characters of one line",
     ("swarmpy/stack/files/yaml_errors.py", "pattern"): "constants, matched against a message of PyYAML",
     ("swarmpy/spec_diff/compose_keys.py", "_STEP"): "sees at most 1024 characters",

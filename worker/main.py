@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from swarmpy import log as logging
 from swarmpy.bootstrap import startup
-from swarmpy.bootstrap.core_dumps import exclude_memory_from_core_dumps
-from swarmpy.bootstrap.process import lock_directory, options, run
+from swarmpy.bootstrap.process import exclude_memory_from_core_dumps, lock_directory, options, run
 from swarmpy.clock import SystemClock
 
 

@@ -25,8 +25,7 @@ from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import Capability
 from swarmpy.rpc.dial import SERVER
-from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
-from swarmpy.rpc.unavailable_service import UnavailableServiceHandler
+from swarmpy.rpc.server import AuthAndErrorInterceptor, UnavailableServiceHandler, serving
 from swarmpy.security.identity import Identity
 from swarmpy.worker.access.servicer import TaskAccessServicer
 from swarmpy.worker.executor.directories import TaskDirectories

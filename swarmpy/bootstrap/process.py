@@ -1,8 +1,9 @@
-"""Shared start-up code for a node's asyncio processes: options, locking, signals and fatal error reporting."""
+"""Shared start-up code for a node's asyncio processes: options, locking, limits, signals and fatal errors."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import fcntl
 import os
 import resource
@@ -94,6 +95,15 @@ def run(process: str, state_dir: Path, serve: Callable[[], Awaitable[None]]) -> 
     except Exception as error:  # noqa: BLE001  # the process's boundary
         return _report_failure(process, error_file, error)
     return 0
+
+
+def exclude_memory_from_core_dumps() -> None:
+    """Exclude all memory from core dumps of this process and its children.
+
+    Unlike RLIMIT_CORE, this also works when dumps are piped to a program.
+    """
+    with contextlib.suppress(OSError):  # a kernel that writes no core dumps has no such file
+        Path("/proc/self/coredump_filter").write_text("0")
 
 
 def raise_open_files_limit() -> int:

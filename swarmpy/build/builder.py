@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.build.base_images import BaseImageProvider
 from swarmpy.build.base_images import CredentialsProvider as CredentialsProvider
 from swarmpy.build.buildah import Buildah
+from swarmpy.build.context import parse_patterns
 from swarmpy.build.dockerfile import DockerfileImageReference, image_uses, platform_arguments, with_explicit_bases
-from swarmpy.build.dockerignore import parse_patterns
 from swarmpy.client.images import pieces_of
 from swarmpy.daemon.node_address import primary_address
 from swarmpy.digest import hex_digest

@@ -1,16 +1,20 @@
-"""Extraction of a build context archive into a new directory."""
+"""A build's context: extraction of its archive, and the `.dockerignore` patterns that BuildKit clients apply."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import posixpath
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
-from typing import IO
+from typing import IO, Final
 
 from swarmpy.archive import tar
 from swarmpy.archive.compression import decompress_stream
+
+DOCKERIGNORE: Final = ".dockerignore"
+_NEGATION: Final = "!"
 
 
 async def receive_context(chunks: AsyncIterator[bytes], context: Path) -> None:
@@ -26,3 +30,26 @@ def extract_context(archive_file: IO[bytes], context: Path) -> None:
     context.mkdir()
     archive_file.seek(0)
     tar.unpack(archive_file, context, owners=os.geteuid() == 0)  # only root can chown
+
+
+def parse_patterns(text: str) -> tuple[str, ...]:
+    """Return the normalized patterns of an ignore file; negations keep their leading `!`."""
+    found = []
+    for line in text.removeprefix("\ufeff").split("\n"):
+        word = line.strip()
+        if not word or line.startswith("#"):
+            continue
+        path = word.removeprefix(_NEGATION).strip()
+        if path:
+            clean = posixpath.normpath(path)
+            found.append((_NEGATION if word.startswith(_NEGATION) else "") + (clean.lstrip("/") or "/"))
+    return tuple(found)
+
+
+def sendable_patterns(all_patterns: Sequence[str]) -> tuple[str, ...]:
+    """Return the patterns that can be sent to the client, since gRPC metadata must be ASCII.
+
+    The client may then send too many files, but never too few: if a negation cannot be sent, no patterns are.
+    """
+    sendable = tuple(pattern for pattern in all_patterns if pattern.isascii() and pattern.isprintable())
+    return () if any(pattern.startswith(_NEGATION) for pattern in set(all_patterns) - set(sendable)) else sendable

@@ -10,6 +10,7 @@ opens a build and waits, `LLBBridge.Solve` runs it, and `LLBBridge.Return` ends 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from types import MappingProxyType
@@ -18,10 +19,11 @@ from typing import Final
 import grpc
 import grpc.aio
 
-from swarmpy.buildkit import definition, tunnel
+from swarmpy.buildkit import tunnel
 from swarmpy.buildkit.api import control_pb2 as pb
 from swarmpy.buildkit.api import gateway_pb2
 from swarmpy.buildkit.api.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
+from swarmpy.buildkit.api.definition_pb2 import Definition, Input, Op, OpMetadata, SourceOp
 from swarmpy.buildkit.api.gateway_pb2_grpc import LLBBridgeServicer, add_LLBBridgeServicer_to_server
 from swarmpy.buildkit.api.session_pb2 import BytesMessage
 from swarmpy.buildkit.build import Builder
@@ -30,6 +32,7 @@ from swarmpy.buildkit.session import SessionRegistry
 from swarmpy.daemon.node_address import LOOPBACK, primary_address
 from swarmpy.docker_json.solve_request import FRONTEND, parse_solve_request
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.platforms import host_platform
 from swarmpy.rpc.dial import COMMON
 from swarmpy.rpc.server import AuthAndErrorInterceptor, Context, truncate_message
@@ -131,10 +134,10 @@ class _LlbBridgeService(LLBBridgeServicer):
         async with _abort_on_error(context):
             _check_definition(request.definition)
             build = await self._find_build(context)
-            inputs = {name: definition.parse_image_definition(found) for name, found in request.frontend_inputs.items()}
+            inputs = {name: parse_image_definition(found) for name, found in request.frontend_inputs.items()}
             await _solve(self._builder, build, request.frontend, request.frontend_opt, inputs)
         name = build.request.exporter_attrs.get("name", "").partition(",")[0]
-        image = definition.image_definition(name or build.image_id)
+        image = image_definition(name or build.image_id)
         return gateway_pb2.SolveResponse(
             result=gateway_pb2.Result(ref=gateway_pb2.Ref(id=build.image_id, definition=image))
         )
@@ -151,6 +154,29 @@ class _LlbBridgeService(LLBBridgeServicer):
     async def _find_build(self, context: Context) -> Build:
         """Return the build whose ID is in the call's metadata."""
         return await self._builds.find(_metadata(context, _BUILD_ID_KEY))
+
+
+def image_definition(name: str) -> Definition:
+    """Return an LLB definition whose only source is the image `name`."""
+    image = Op(source=SourceOp(identifier=f"{IMAGE_CONTEXT_PREFIX}{name}")).SerializeToString()
+    digest = f"sha256:{hashlib.sha256(image).hexdigest()}"
+    result = Op(inputs=[Input(digest=digest)]).SerializeToString()
+    return Definition(steps=[image, result], metadata={digest: OpMetadata()})
+
+
+def parse_image_definition(definition: Definition) -> str:
+    """Return the `docker-image://NAME` in a definition created by `image_definition`.
+
+    Raises:
+        SwarmError: NOT_SUPPORTED, it is any other definition.
+    """
+    steps = [Op.FromString(data) for data in definition.steps]
+    identifiers = [step.source.identifier for step in steps if step.HasField("source")]
+    if len(steps) != 2 or not identifiers or not identifiers[0].startswith(IMAGE_CONTEXT_PREFIX):
+        raise SwarmError(
+            Code.NOT_SUPPORTED, "unsupported build input: only Dockerfiles and the images that they name are supported"
+        )
+    return identifiers[0]
 
 
 def _metadata(context: Context, name: str) -> str:

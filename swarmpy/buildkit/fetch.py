@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.build.builder import BuildSpec
+from swarmpy.build.context import DOCKERIGNORE, parse_patterns, sendable_patterns
 from swarmpy.build.dockerfile import mount_ids
-from swarmpy.build.dockerignore import DOCKERIGNORE, parse_patterns, sendable_patterns
 from swarmpy.buildkit.session import Session, SessionRegistry
 from swarmpy.docker_json.build_request import BuildOptions
 from swarmpy.docker_json.solve_request import BuildClientDirectory, BuildInputs

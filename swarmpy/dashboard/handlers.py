@@ -17,10 +17,9 @@ from swarmpy.aio.race import race
 from swarmpy.client import SwarmError
 from swarmpy.dashboard import auth
 from swarmpy.dashboard.actions import Action
-from swarmpy.dashboard.assets import STATIC_DIR
 from swarmpy.dashboard.live import LivePage
 from swarmpy.dashboard.pages.search import SUGGESTIONS, find_objects
-from swarmpy.dashboard.rendering import Renderer
+from swarmpy.dashboard.rendering import STATIC_DIR, Renderer
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.terminal import run_terminal
 

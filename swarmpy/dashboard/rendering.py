@@ -1,8 +1,9 @@
-"""Rendering of pages to HTML. Templates escape every value."""
+"""Rendering of pages to HTML, and the locations of templates and static files. Templates escape every value."""
 
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import jinja2
@@ -10,10 +11,14 @@ from yarl import URL
 
 from swarmpy.clock import wait_with_timeout
 from swarmpy.dashboard import formatting
-from swarmpy.dashboard.assets import TEMPLATE_DIR, XTERM_FILE
 from swarmpy.dashboard.pages import build_page, navigation
 from swarmpy.dashboard.pages.base import Page, PageContext
 from swarmpy.dashboard.state import ClusterState
+
+TEMPLATE_DIR: Final = Path(__file__).with_name("templates")
+STATIC_DIR: Final = Path(__file__).with_name("static")
+XTERM_FILE: Final = STATIC_DIR / "vendor" / "xterm.mjs"
+"""Present only if npm was available when the package was built; see scripts/bundle_xterm.py."""
 
 FIRST_TEMPLATES: Final = ("document.html", "app.html", "ui.html", "parts.html", "overview.html")
 """Compiled at startup, since compiling them takes longer than serving the first page."""

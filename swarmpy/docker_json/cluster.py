@@ -1,7 +1,8 @@
-"""Conversion of swarm settings to and from Docker's JSON."""
+"""Conversion of swarm settings to and from Docker's JSON, and the `TLSInfo` of the cluster and its nodes."""
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Sequence
 from typing import Final
 
@@ -10,9 +11,9 @@ import msgspec
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
-from swarmpy.docker_json.tls import cluster_tls
 from swarmpy.errors import not_supported
 from swarmpy.model.cluster import DEFAULT_ADDR_POOL, Cluster, ClusterSpec
+from swarmpy.model.node import NodeSecurity
 from swarmpy.model.results import RootCertificate
 from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
@@ -75,3 +76,24 @@ def parse_cluster_spec(body: JsonObject, before: ClusterSpec) -> ClusterSpec:
         node_cert_expiry_s=body.get_object("CAConfig").get_seconds("NodeCertExpiry") or before.node_cert_expiry_s,
         autolock=body.get_object("EncryptionConfig").get_bool("AutoLockManagers", default=before.autolock),
     )
+
+
+def cluster_tls(roots: Sequence[RootCertificate]) -> Document:
+    """Return the cluster's `TLSInfo`. The first root CA in the list is the trusted one, and the last is the issuer."""
+    return _tls_document(roots[0] if roots else None, roots[-1] if roots else None)
+
+
+def node_tls(security: NodeSecurity | None, roots: Sequence[RootCertificate]) -> Document:
+    """Return a node's `TLSInfo`. Fields are empty if the node has not reported them or their root no longer exists."""
+    known = {one.digest: one for one in roots}
+    if security is None:
+        return _tls_document(None, None)
+    return _tls_document(known.get(security.trusted), known.get(security.issuer))
+
+
+def _tls_document(trusted: RootCertificate | None, issuer: RootCertificate | None) -> Document:
+    return {
+        "TrustRoot": trusted.cert_pem if trusted is not None else "",
+        "CertIssuerSubject": base64.b64encode(issuer.subject).decode() if issuer is not None else "",
+        "CertIssuerPublicKey": base64.b64encode(issuer.public_key).decode() if issuer is not None else "",
+    }

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from swarmpy.docker_json.cluster import node_tls
 from swarmpy.docker_json.fragments import Document, generic_rows, resources_document
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.docker_json.tls import node_tls
 from swarmpy.model.node import RESOURCE_PREFIX, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Node, NodeDescription
 from swarmpy.model.results import ConsensusMember, RootCertificate
 from swarmpy.model.states import enum_name

@@ -25,12 +25,11 @@ from swarmpy.client.sessions import ContainerSession
 from swarmpy.clock import SystemClock
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.engine_api import container_ids, queries
-from swarmpy.engine_api.caches import ServiceDocumentCache, TaskSpecCache
+from swarmpy.engine_api.caches import ContainerSummaryCache, ServiceDocumentCache, TaskSpecCache
 from swarmpy.engine_api.errors import ApiError, translate_error
 from swarmpy.engine_api.execs import ExecRegistry
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope
-from swarmpy.engine_api.summaries import ContainerSummaryCache
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
 from swarmpy.model.labels import PruneFilter, asked_pruning

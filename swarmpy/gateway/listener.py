@@ -15,8 +15,7 @@ import structlog
 
 from swarmpy.aio.race import race
 from swarmpy.aio.sockets import accept_connection
-from swarmpy.gateway.connections import Connection, ConnectionTable
-from swarmpy.gateway.handshakes import HandshakeQueue
+from swarmpy.gateway.connections import Connection, ConnectionTable, HandshakeQueue
 from swarmpy.gateway.protocol import GatewaySettings
 from swarmpy.gateway.tls_stream import READ_BYTES, TlsStream
 from swarmpy.rpc.user_port import HELLO_PROTOCOL, Hello

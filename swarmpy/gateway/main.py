@@ -16,15 +16,13 @@ import msgspec
 from swarmpy import log as logging
 from swarmpy.aio.race import race
 from swarmpy.bootstrap import startup
-from swarmpy.bootstrap.core_dumps import exclude_memory_from_core_dumps
-from swarmpy.bootstrap.process import run
+from swarmpy.bootstrap.process import exclude_memory_from_core_dumps, run
 from swarmpy.client.paths import sockets
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.engine_api.half_close import listen
 from swarmpy.engine_api.server import make_runner
-from swarmpy.gateway.connections import ConnectionTable
+from swarmpy.gateway.connections import ConnectionTable, HandshakeQueue
 from swarmpy.gateway.docker_api import DockerApi
-from swarmpy.gateway.handshakes import HandshakeQueue
 from swarmpy.gateway.listener import GRPC, HTTP, UserPortListener, tls_context
 from swarmpy.gateway.logins import LoginLimiter
 from swarmpy.gateway.manager_link import ManagerLink

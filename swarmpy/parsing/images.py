@@ -1,7 +1,8 @@
-"""String helpers for the tags and digests of image references."""
+"""String helpers for image references: their tags and digests, and the default service name derived from one."""
 
 from __future__ import annotations
 
+from pathlib import PurePath
 from typing import Final
 
 IMAGE_CONTEXT_PREFIX: Final = "docker-image://"
@@ -33,3 +34,10 @@ def without_tag(image: str) -> str:
 def replace_tag(image: str, tag: str) -> str:
     """Replace a reference's tag or digest with `tag`, which may be either. An empty `tag` changes nothing."""
     return f"{without_tag(image)}{'@' if ':' in tag else ':'}{tag}" if tag else image
+
+
+def generate_service_name(argument: str, suffix: str) -> str:
+    """Derive a service name from an image or program and a unique suffix: `team/web:1.2` becomes `web-SUFFIX`."""
+    base = PurePath(argument).name.split("@")[0].split(":")[0]
+    kept = "".join(c if c.isascii() and c.isalnum() else "-" for c in base).strip("-")
+    return f"{kept[:40] or 'service'}-{suffix}"

@@ -14,9 +14,8 @@ import msgspec
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing import lenient_json
-from swarmpy.registry.auth import CachedAuthorization, Endpoint, RegistryAuthenticator
+from swarmpy.registry.auth import CachedAuthorization, Endpoint, RegistryAuthenticator, repository_scope
 from swarmpy.registry.blobs import read_blob
-from swarmpy.registry.challenge import repository_scope
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
 from swarmpy.registry.endpoints import EndpointSelector
 from swarmpy.registry.errors import RegistryError, digest_mismatch_error

@@ -1,13 +1,15 @@
-"""HTTP transport for registries: connection pooling, timeouts, retries, and redirects that do not leak credentials."""
+"""HTTP transport for registries: TLS, connection pooling, timeouts, retries, and redirects that leak no credentials."""
 
 from __future__ import annotations
 
 import asyncio
 import random
 import socket
+import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 from urllib.parse import urljoin, urlsplit
 
@@ -15,7 +17,7 @@ import tenacity
 
 from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
-from swarmpy.errors import Code
+from swarmpy.errors import Code, precondition
 from swarmpy.outbound_http import ThreadedDnsResolver, import_aiohttp, retry_after_s
 from swarmpy.registry.errors import MAX_RETRY_AFTER_S, RegistryError, status_error
 from swarmpy.registry.response import (
@@ -27,12 +29,13 @@ from swarmpy.registry.response import (
     translate_proxy_errors,
 )
 from swarmpy.registry.settings import RegistrySettings, allows_plain_http
-from swarmpy.registry.tls import RegistryTlsContexts
+from swarmpy.security.tls_client import client_context
 
 if TYPE_CHECKING:
     import aiohttp
     from aiohttp import AddrInfoType
     from aiohttp.abc import AbstractResolver
+
 
 MAX_REDIRECTS: Final = 5
 MAX_ERROR_BYTES: Final = 64 << 10
@@ -44,6 +47,43 @@ RetryCallback = Callable[[BaseException], None]
 """Called with each error that will be retried, before the backoff."""
 Body = bytes | Callable[[], AsyncIterator[bytes]] | None
 Result = TypeVar("Result")
+
+
+class RegistryTlsContexts:
+    """Creates and caches one TLS context per registry host."""
+
+    def __init__(self, settings: RegistrySettings) -> None:
+        self._settings = settings
+        self._contexts: dict[str, ssl.SSLContext] = {}
+
+    def context(self, endpoint: str) -> ssl.SSLContext:
+        """Return the TLS context for `host:port`.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if a file in its certificate directory cannot be loaded.
+        """
+        found = self._contexts.get(endpoint)
+        if found is None:
+            found = self._contexts[endpoint] = self._make(endpoint)
+        return found
+
+    def _make(self, endpoint: str) -> ssl.SSLContext:
+        authorities = self._files(endpoint, ".crt")
+        context = client_context(verify=bool(authorities) or not allows_plain_http(self._settings, endpoint))
+        try:
+            for authority in authorities:
+                context.load_verify_locations(authority)
+            for certificate in self._files(endpoint, ".cert"):
+                context.load_cert_chain(certificate, certificate.with_suffix(".key"))
+        except (OSError, ssl.SSLError) as error:
+            directory = Path(self._settings.certificates, endpoint)
+            raise precondition(f"cannot use the certificates in {directory}: {error}") from error
+        return context
+
+    def _files(self, endpoint: str, suffix: str) -> list[Path]:
+        """Return an endpoint's files with this suffix from the certificate directory, if one is configured."""
+        directory = self._settings.certificates
+        return sorted(Path(directory, endpoint).glob(f"*{suffix}")) if directory else []
 
 
 @dataclass(frozen=True, slots=True)

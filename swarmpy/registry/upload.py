@@ -7,8 +7,7 @@ from typing import Final
 from urllib.parse import quote, urljoin
 
 from swarmpy.errors import Code
-from swarmpy.registry.auth import Endpoint
-from swarmpy.registry.challenge import repository_scope
+from swarmpy.registry.auth import Endpoint, repository_scope
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.errors import RegistryError, digest_mismatch_error
 from swarmpy.registry.manifests import Descriptor, digest_of

@@ -12,7 +12,7 @@ import grpc.aio
 import structlog
 
 from swarmpy.aio.exception_groups import first_exception
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.rpc.status import MAX_DETAILS_BYTES, STATUS, to_metadata
 
 log = structlog.get_logger()
@@ -93,6 +93,31 @@ class AuthAndErrorInterceptor(grpc.aio.ServerInterceptor):
                 context.set_trailing_metadata(metadata)
 
         return call
+
+
+class UnavailableServiceHandler(grpc.GenericRpcHandler):
+    """Rejects all calls to `/package.Service/*` without decoding them, so the service's modules
+    need not be imported.
+    """
+
+    def __init__(self, service: str, reason: str) -> None:
+        """Set up the handler for one service.
+
+        Args:
+            service: its full name, `package.Service`.
+            reason: the error message.
+        """
+        self._prefix = f"/{service}/"
+        self._reason = reason
+
+    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any] | None:
+        """Return a rejecting handler for any method of the service, unary or streaming."""
+        if not details.method.startswith(self._prefix):
+            return None
+        return grpc.stream_stream_rpc_method_handler(self._reject)
+
+    async def _reject(self, requests: AsyncIterator[bytes], context: Any) -> None:
+        raise precondition(self._reason)
 
 
 @contextlib.asynccontextmanager

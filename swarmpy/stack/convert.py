@@ -43,13 +43,16 @@ from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.networks import StackNetwork, check_bridge_networks, parse_attachments, parse_networks, used_networks
 from swarmpy.stack.order import StackService
 from swarmpy.stack.schema import check_schema, is_bare_service
-from swarmpy.stack.service.autoscaling import parse_autoscaling
-from swarmpy.stack.service.container import StackConversionContext, child_mapping, container_spec, replace_fields
-from swarmpy.stack.service.logging import parse_log_driver
+from swarmpy.stack.service.container import (
+    StackConversionContext,
+    child_mapping,
+    container_spec,
+    parse_log_driver,
+    replace_fields,
+)
+from swarmpy.stack.service.extensions import check_route_conflicts, parse_autoscaling, parse_release, parse_routes
 from swarmpy.stack.service.mode import force_stop_first, parse_service_mode
 from swarmpy.stack.service.ports import check_port_conflicts, parse_ports
-from swarmpy.stack.service.release import parse_release
-from swarmpy.stack.service.routes import check_route_conflicts, parse_routes
 from swarmpy.stack.service.shorthands import RESTART_CONDITIONS, expand_shorthands
 from swarmpy.stack.service.volumes import parse_stack_volumes
 from swarmpy.stack.unquoted_scalars import unquoted_number_warnings

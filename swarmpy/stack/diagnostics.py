@@ -11,8 +11,8 @@ from typing import Final, TypeVar
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.stack.files.limits import MAX_ERRORS, LimitError
-from swarmpy.stack.files.lookalikes import describe_lookalike
 from swarmpy.stack.files.tree import SourceLocation, YamlNode
+from swarmpy.stack.files.yaml_errors import describe_lookalike
 
 T = TypeVar("T")
 

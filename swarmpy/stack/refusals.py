@@ -1,11 +1,15 @@
-"""Locations in the Compose file for the parts of a stack that the managers' allow-list refuses."""
+"""What the managers would refuse in a deploy: the quota check of its steps, and the line of each refusal."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
 from swarmpy.errors import Code, Problem, SwarmError
+from swarmpy.model.access import Quota
+from swarmpy.model.node import Node
+from swarmpy.model.quota import CountedService, QuotaViolation, check_quota, counted
+from swarmpy.model.service import Service
 from swarmpy.spec_diff.compose_keys import compose_key
 from swarmpy.stack.configs_secrets import StackConfigOrSecret
 from swarmpy.stack.diagnostics import StackDiagnostic, format_diagnostics
@@ -14,6 +18,7 @@ from swarmpy.stack.files.tree import YamlNode
 from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.networks import StackNetwork, network_key
 from swarmpy.stack.order import StackService
+from swarmpy.stack.plan import DeployAction, DeployStep
 
 Declaration: TypeAlias = StackService | StackNetwork | StackConfigOrSecret
 
@@ -45,3 +50,19 @@ def refusal_error(user: str, stack: str, diagnostics: Iterable[StackDiagnostic])
         lines[MAX_ERRORS:] = [f"and {len(lines) - MAX_ERRORS} more"]
     heading = f"{user} may not deploy stack {stack} without more permissions from an admin, so nothing was changed:"
     return SwarmError(Code.PERMISSION_DENIED, "\n  ".join((heading, *lines)))
+
+
+def check_steps(
+    quota: Quota, steps: Sequence[DeployStep], existing: Sequence[Service], nodes: Sequence[Node]
+) -> Iterator[QuotaViolation]:
+    """Yield the violations of each step, as if those before it had been accepted."""
+    services = {service.name: counted(service) for service in existing}
+    for step in steps:
+        after = dict(services)
+        if step.action is DeployAction.REMOVE:
+            del after[step.name]
+        elif step.spec is not None and step.action is not DeployAction.KEEP:
+            current = services.get(step.name)
+            after[step.name] = CountedService(step.spec) if current is None else current.updated(step.spec)
+            yield from check_quota(quota, services, after, nodes)
+        services = after

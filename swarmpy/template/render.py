@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.template import times
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 from swarmpy.template.syntax import (
     AssignAction,
@@ -23,7 +22,17 @@ from swarmpy.template.syntax import (
     Variable,
     parse_parts,
 )
-from swarmpy.template.values import FUNCTIONS, Function, MissingMapValue, NullIndexResult, Value, format_value, is_true
+from swarmpy.template.values import (
+    FUNCTIONS,
+    Function,
+    MissingMapValue,
+    NullIndexResult,
+    Value,
+    format_time,
+    format_value,
+    is_true,
+    to_unix_time,
+)
 
 _CHARACTERS_PER_STEP: Final = 100
 """Number of characters of function arguments or output that count as one evaluation step."""
@@ -211,7 +220,7 @@ def _eval_command(head: Operand, values: tuple[Value, ...], dot: Value, variable
     if isinstance(head, Field) and head.names[-1:] == ("Format",) and len(values) == 1:
         time = _eval_operand(Field(head.names[:-1], head.base), dot, variables)
         variables.steps.spend(len(layout := format_value(values[0])))
-        if isinstance(time, str) and (text := times.format_time(time, layout)) is not None:
+        if isinstance(time, str) and (text := format_time(time, layout)) is not None:
             return text
     if values:
         raise invalid(f"cannot pass {' '.join(map(repr, values))} to a non-function: use one of {', '.join(FUNCTIONS)}")
@@ -257,7 +266,7 @@ def _eval_fields(value: Value, names: tuple[str, ...]) -> Value:
             value = (
                 value.empty[known] if isinstance(value, OmitEmptyDocument) and known in value.empty else value[known]
             )
-        elif isinstance(value, str) and (number := times.to_unix_time(value, name)) is not None:
+        elif isinstance(value, str) and (number := to_unix_time(value, name)) is not None:
             value = number
         else:
             raise _unknown_field_error(f"{seen}.{name}", value, seen)

@@ -15,7 +15,7 @@ import pytest
 
 from scripts.cluster import ROOT, STOP_TASKS, LoopbackBlock, blocking_until
 from scripts.compiled_wheel import BUILD, copy
-from swarmpy.dashboard.assets import STATIC_DIR, TEMPLATE_DIR
+from swarmpy.dashboard.rendering import STATIC_DIR, TEMPLATE_DIR
 from tests.support.archives import extract
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]

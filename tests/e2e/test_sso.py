@@ -19,7 +19,7 @@ from yarl import URL
 
 from scripts.cluster import command_line
 from swarmpy.addresses import USER_PORT
-from swarmpy.dashboard.assets import XTERM_FILE
+from swarmpy.dashboard.rendering import XTERM_FILE
 from swarmpy.dashboard.shared.commands import DEFAULT_USER
 from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.route import EdgeSpec

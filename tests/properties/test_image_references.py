@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.registry.challenge import parse_challenges
+from swarmpy.registry.auth import parse_challenges
 from swarmpy.registry.platforms import Platform, best_platform_index, normalize_platform, rank_platform
 from swarmpy.registry.reference import Reference, parse_reference
 from tests.support.sampling import min_examples

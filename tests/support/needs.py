@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster.network import can_make_namespaces
-from swarmpy.dashboard.assets import XTERM_FILE
+from swarmpy.dashboard.rendering import XTERM_FILE
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 

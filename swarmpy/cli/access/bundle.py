@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.access.cluster_warnings import warn_if_rotating
-from swarmpy.cli.access.grants import parse_ttl_s, ttl_option
+from swarmpy.cli.access.grants import parse_ttl_s, ttl_option, warn_if_rotating
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, precondition
 from swarmpy.files import write_atomic

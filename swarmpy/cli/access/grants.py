@@ -1,27 +1,26 @@
-"""The flags that describe a grant, and the display of grants and expiry times."""
+"""The flags that describe a grant, the display of grants and expiry times, and warnings about new credentials."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 from msgspec.structs import replace
 
 from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model import features
 from swarmpy.model.access import NO_QUOTA, Grant, Role, Token
 from swarmpy.model.allowlist.exceptions import HELP, ExceptionKind, parse_allow
+from swarmpy.model.cluster import Cluster
 from swarmpy.model.quota import UNLIMITED, format_quota, parse_quota
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate.access import normalize_grants
 from swarmpy.units import human_duration, parse_lifetime_s
-
-if TYPE_CHECKING:
-    from swarmpy.cli.session import Session
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -150,6 +149,16 @@ def parse_ttl_s(text: str) -> float:
     if not ttl_s:
         raise usage_error(f"--ttl must be longer than 0; for no expiry, use --ttl {NEVER}")
     return ttl_s
+
+
+def warn_if_port_is_off(session: Session, cluster: Cluster) -> None:
+    if not cluster.spec.access.port:
+        session.warn("Warning: the user port is off; open it with `swarmpy swarm update --user-port PORT`")
+
+
+def warn_if_rotating(session: Session, cluster: Cluster) -> None:
+    if cluster.root_ca.next is not None:
+        session.warn("Warning: the root CA is being rotated, and this credential stops working when that finishes")
 
 
 def format_grant(grant: Grant) -> str:

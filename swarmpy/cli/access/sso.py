@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from msgspec.structs import replace
 
-from swarmpy.cli.access.cluster_warnings import warn_if_port_is_off
 from swarmpy.cli.access.grants import (
     ROLES,
     Command,
@@ -22,6 +21,7 @@ from swarmpy.cli.access.grants import (
     merged_grant,
     parse_grants,
     parse_lifetime_flag_s,
+    warn_if_port_is_off,
 )
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy.cli.access.cluster_warnings import warn_if_port_is_off, warn_if_rotating
 from swarmpy.cli.access.grants import (
     GrantChange,
     allow_rm_option,
@@ -20,6 +19,8 @@ from swarmpy.cli.access.grants import (
     parse_grants,
     parse_ttl_s,
     ttl_option,
+    warn_if_port_is_off,
+    warn_if_rotating,
 )
 from swarmpy.cli.access.login import exchange
 from swarmpy.cli.batch import apply_to_each

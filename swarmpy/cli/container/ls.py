@@ -13,14 +13,14 @@ from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.output.table import shorten
 from swarmpy.cli.session import Session
-from swarmpy.docker_json.container_filters import (
+from swarmpy.docker_json.container_network import format_ports, network_names
+from swarmpy.docker_json.container_summary import container_summary
+from swarmpy.docker_json.filters import (
     CONTAINER_FILTERS,
     check_container_filters,
     matches_container,
     selects_stopped,
 )
-from swarmpy.docker_json.container_network import format_ports, network_names
-from swarmpy.docker_json.container_summary import container_summary
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.ids import short_id
 from swarmpy.model.container import Container

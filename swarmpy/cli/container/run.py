@@ -123,8 +123,8 @@ def attached_streams(flags: FlagValues) -> frozenset[str]:
 
 async def _create(session: Session, client: Client, flags: FlagValues, config: ContainerConfig) -> Container:
     from swarmpy.cli.container.limit_warnings import warn_of_ignored_limits
-    from swarmpy.cli.container.pull_progress import PullProgressPrinter
     from swarmpy.cli.image.credentials import auth_for, proxy_env
+    from swarmpy.cli.image.layer_progress import PullProgressPrinter
     from swarmpy.client.containers import Pull
 
     policy = flags.text("pull") or "missing"

@@ -1,4 +1,4 @@
-"""Per-layer pull and push progress. Lines are redrawn on a terminal, and otherwise printed when a layer finishes."""
+"""Pull and push progress: a line per layer for image commands, and a line per step for a container's missing image."""
 
 from __future__ import annotations
 
@@ -6,11 +6,13 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, TextIO
 
 from swarmpy import units
-from swarmpy.docker_json.layer_stages import LayerProgressTracker
+from swarmpy.cli.session import Session
+from swarmpy.docker_json.layer_stages import PULL_LABELS, LayerProgressTracker
 from swarmpy.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client.containers import PullStep
+
 
 _FINAL_STAGES: Final = frozenset({"exists", "done"})
 _BAR_WIDTH: Final = 50
@@ -55,6 +57,28 @@ class LayerProgressPrinter:
         self._out.write(up + "".join(f"\r\x1b[2K{text}\n" for text in self._lines.values()))
         self._drawn = len(self._lines)
         self._out.flush()
+
+
+class PullProgressPrinter:
+    """Progress callback that prints each step of an image pull."""
+
+    def __init__(self, session: Session, image: str) -> None:
+        self._session = session
+        self._image = image
+        self._layers = LayerProgressPrinter(session.err, PULL_LABELS, live=session.terminal and session.err.isatty())
+        self._started = False
+
+    def __call__(self, step: PullStep) -> None:
+        is_finished = step.stage == "done" and not step.digest
+        if not self._started:
+            if is_finished:
+                return  # the image was already present
+            self._started = True
+            self._session.warn(f"Unable to find image '{self._image}' locally")
+        if is_finished:
+            self._session.warn(f"Status: Downloaded newer image for {self._image}")
+        else:
+            self._layers(step)
 
 
 def format_progress_bar(done_bytes: int, total_bytes: int) -> str:

@@ -17,7 +17,7 @@ from swarmpy.cli.service.route_flags import apply_route_flags
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
-from swarmpy.parsing.names import generate_service_name
+from swarmpy.parsing.images import generate_service_name
 from swarmpy.parsing.pairs import merge_env, parse_env, read_env_file
 
 NON_SPEC_FLAGS: Final = ("detach", "no-resolve-image", "quiet", "resolve-image")

@@ -7,16 +7,15 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.data import ConfigOrSecretVersion, Payloads, apply_data, list_data, with_payloads
-from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import with_network_ids
+from swarmpy.cli.stack.preparation import resolve_images
 from swarmpy.errors import not_found
 from swarmpy.model.access import NO_QUOTA, Role, is_granted
 from swarmpy.model.quota import quota_on
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.plan import DeployAction, plan_deploy
-from swarmpy.stack.quota import check_steps
-from swarmpy.stack.refusals import Declaration, locate, refusal_error
+from swarmpy.stack.refusals import Declaration, check_steps, locate, refusal_error
 
 if TYPE_CHECKING:
     from swarmpy.cli.service.images import ServiceImageResolver

@@ -21,11 +21,9 @@ from swarmpy.cli.stack.data import (
     with_payloads,
 )
 from swarmpy.cli.stack.dependencies import DependencyWaiter
-from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
-from swarmpy.cli.stack.permissions import drop_disallowed_settings
+from swarmpy.cli.stack.preparation import check_volumes, drop_disallowed_settings, resolve_images
 from swarmpy.cli.stack.steps import StepRunner
-from swarmpy.cli.stack.volumes import check_volumes
 from swarmpy.client.waiting import tasks_gone
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import STACK_LABEL

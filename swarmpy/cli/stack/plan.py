@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.data import apply_data, fetch_existing_data, list_stack_data, unused_data, with_payloads
 from swarmpy.cli.stack.deploy import fetch_stack_state
-from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import check_external, list_stack_networks, unused_networks, with_network_ids
-from swarmpy.cli.stack.permissions import drop_disallowed_settings
-from swarmpy.cli.stack.volumes import check_volumes, data_warnings
+from swarmpy.cli.stack.preparation import check_volumes, data_warnings, drop_disallowed_settings, resolve_images
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.configs_secrets import load_data

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from swarmpy.dashboard.pages import access, events, nodes, overview, resources, routes, search, services
+from swarmpy.dashboard.pages import access, events, nodes, overview, resources, search, services
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError
 
 _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
@@ -16,7 +16,7 @@ _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
     "jobs": services.job_list,
     "nodes": nodes.node_list,
     "events": events.event_list,
-    "routes": routes.route_list,
+    "routes": resources.route_list,
     "networks": resources.network_list,
     "volumes": resources.volume_list,
     "configs": resources.config_list,

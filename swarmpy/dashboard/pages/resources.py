@@ -1,4 +1,4 @@
-"""The pages of networks, volumes, configs and secrets."""
+"""The pages of networks, volumes, configs, secrets and routes."""
 
 from __future__ import annotations
 
@@ -6,13 +6,23 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from swarmpy.client import Client
 from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.pages.base import Page, PageContext, by_name, find, sort_key
+from swarmpy.model.route_status import CertificateState
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import MountType
+from swarmpy.model.stats import RouteStats
+from swarmpy.parsing.routes import format_options
 
 MAX_CONFIG_BYTES_SHOWN: Final = 64 * 1024
+
+_CERTIFICATE_TONES: Final = {
+    CertificateState.VALID: "good",
+    CertificateState.PENDING: "busy",
+    CertificateState.RENEWAL_FAILED: "warn",
+}
 
 
 def _users(mirror: ClusterMirror, references: Callable[[ServiceSpec], Iterable[str]]) -> dict[str, list[Service]]:
@@ -95,3 +105,22 @@ def volume_list(view: PageContext) -> Page:
     }
     values = {"nodes": nodes, "node": None, "shown": names, "users": users, "locations": locations}
     return Page("volumes.html", "Volumes", values)
+
+
+async def _fetch_route_stats(client: Client) -> dict[str, RouteStats]:
+    return {route.address: route for service in await client.stats.services() for route in service.routes}
+
+
+def route_list(view: PageContext) -> Page:
+    listing = view.query("routes", lambda client: client.routes.list(), follows_store=True)
+    routes = listing.value.routes if listing.value else ()
+    shown = view.paginate([one for one in routes if view.matches(one.spec.address, one.service_name, *one.spec.hosts)])
+    stats = view.query("route stats", _fetch_route_stats).value or {}
+    values = {
+        "listing": listing,
+        "stats": stats,
+        "shown": shown,
+        "tones": _CERTIFICATE_TONES,
+        "format_options": format_options,
+    }
+    return Page("routes.html", "Routes", values)

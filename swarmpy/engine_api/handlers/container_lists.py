@@ -7,13 +7,13 @@ from typing import Any
 
 from aiohttp import web
 
-from swarmpy.docker_json.container_filters import (
+from swarmpy.docker_json.container_summary import container_labels
+from swarmpy.docker_json.filters import (
     CONTAINER_FILTERS,
     check_container_filters,
     matches_container,
     selects_stopped,
 )
-from swarmpy.docker_json.container_summary import container_labels
 from swarmpy.engine_api import container_ids
 from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import ApiError

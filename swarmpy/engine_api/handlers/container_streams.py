@@ -19,9 +19,8 @@ from swarmpy.docker_json.stats import StatsSample, stats_document
 from swarmpy.engine_api import container_ids
 from swarmpy.engine_api.call import JSON, ApiCall, empty_response, json_line
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.engine_api.frames import STDERR, STDOUT, SYSTEM_ERROR, content_type, frame
 from swarmpy.engine_api.hijack import HijackedConnection
-from swarmpy.engine_api.log_request import LogQuery
+from swarmpy.engine_api.output import STDERR, STDOUT, SYSTEM_ERROR, LogQuery, content_type, frame
 from swarmpy.engine_api.websocket import WebSocket
 from swarmpy.errors import SwarmError
 from swarmpy.model.container import Container

@@ -28,6 +28,7 @@ from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.docker_json.limits_request import limit_warnings, with_limits
 from swarmpy.docker_json.network_request import ENDPOINT_MAC_API_VERSION
 from swarmpy.engine_api import container_ids
+from swarmpy.engine_api.caches import to_docker_container
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.container_refs import resolve_container_refs
 from swarmpy.engine_api.errors import ApiError, replace_error, start_error_message
@@ -35,7 +36,6 @@ from swarmpy.engine_api.handlers.container_lists import add_requested_sizes
 from swarmpy.engine_api.handlers.networks import resolve_network
 from swarmpy.engine_api.handlers.volumes import ensure_project_volume
 from swarmpy.engine_api.remote_tasks import locate_container
-from swarmpy.engine_api.summaries import to_docker_container
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import cgroup_support
 from swarmpy.model.container import ACTIVE_STATUSES, ContainerConfig, ContainerStatus

@@ -16,9 +16,9 @@ from swarmpy.engine_api import container_ids
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import ApiError, start_error_message
 from swarmpy.engine_api.execs import ExecInstance
-from swarmpy.engine_api.frames import STDERR, content_type, frame
 from swarmpy.engine_api.handlers.container_streams import relay_streams
 from swarmpy.engine_api.hijack import HijackedConnection
+from swarmpy.engine_api.output import STDERR, content_type, frame
 from swarmpy.engine_api.remote_tasks import locate_container
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import ContainerStatus

@@ -22,8 +22,7 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.docker_json.container_network import mac_address, network_names, request_with_endpoint
 from swarmpy.docker_json.filters import matches_labels, matches_name
 from swarmpy.docker_json.fragments import to_cidr
-from swarmpy.docker_json.network import NetworkView, network_document, with_ignored_settings
-from swarmpy.docker_json.network_members import members_document
+from swarmpy.docker_json.network import NetworkView, members_document, network_document, with_ignored_settings
 from swarmpy.docker_json.network_request import (
     ENDPOINT_MAC_API_VERSION,
     attachment_warnings,

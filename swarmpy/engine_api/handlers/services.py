@@ -26,18 +26,21 @@ from swarmpy.docker_json.service_request import adjustment_warnings, parse_servi
 from swarmpy.engine_api import queries
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import ApiError, replace_error
-from swarmpy.engine_api.frames import content_type
 from swarmpy.engine_api.handlers.images import AUTH_HEADER
-from swarmpy.engine_api.log_request import LogQuery
+from swarmpy.engine_api.output import LogQuery, content_type
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.registry_auth import parse_image_auth
-from swarmpy.engine_api.replicas import keep_autoscaled_replicas, with_replicas_in_force
-from swarmpy.engine_api.restricted_updates import restricted_update, with_allowed_changes
+from swarmpy.engine_api.service_updates import (
+    keep_autoscaled_replicas,
+    restricted_update,
+    with_allowed_changes,
+    with_replicas_in_force,
+)
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.service import RegistryAuth, Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import enum_name
-from swarmpy.parsing.names import generate_service_name
+from swarmpy.parsing.images import generate_service_name
 from swarmpy.template.optional_fields import with_zero_values
 
 FILTERS: Final = ("id", "label", "mode", "name", "runtime")

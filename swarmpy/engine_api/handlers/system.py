@@ -11,12 +11,12 @@ from swarmpy.docker_json.container_summary import container_summary
 from swarmpy.docker_json.image import image_summary
 from swarmpy.docker_json.node_info import info_document, swarm_status, version_document
 from swarmpy.docker_json.volume import volume_document
+from swarmpy.engine_api.caches import to_docker_container
 from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.handlers.container_lists import with_sizes
 from swarmpy.engine_api.handlers.images import shared_sizes
 from swarmpy.engine_api.registry_auth import parse_auth_config
-from swarmpy.engine_api.summaries import to_docker_container
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux.host_info import read_machine_info
 from swarmpy.model.container import Container

@@ -12,8 +12,7 @@ import yaml
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.stack.files.limits import MAX_DEPTH, MAX_KEY_LENGTH, MAX_NUMBER_LENGTH, LimitError, YamlExpansionBudget
-from swarmpy.stack.files.lookalikes import describe_lookalike
-from swarmpy.stack.files.yaml_errors import explain_yaml_error, non_string_key_message
+from swarmpy.stack.files.yaml_errors import describe_lookalike, explain_yaml_error, non_string_key_message
 
 Scalar: TypeAlias = str | int | float | bool | None
 

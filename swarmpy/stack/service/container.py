@@ -11,10 +11,12 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.spec import HEALTHCHECK_TYPES, ContainerSpec, Healthcheck
+from swarmpy.model.logs.log_options import DRIVERS, drop_ignored_options
+from swarmpy.model.spec import HEALTHCHECK_TYPES, ContainerSpec, Healthcheck, LogDriver
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate.isolation import MAX_DNS_SERVERS, is_hostname
-from swarmpy.parsing.gpus import with_gpus
+from swarmpy.parsing.gpus import ALL_GPUS, GpuRequest, build_gpu_request, parse_gpu_count, with_gpus
+from swarmpy.parsing.normalization import normalize_log_driver
 from swarmpy.parsing.pairs import merge_env, parse_env
 from swarmpy.stack import values
 from swarmpy.stack.configs_secrets import CONFIG, SECRET, StackConfigOrSecret, parse_file_references
@@ -22,8 +24,8 @@ from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.files.dotenv import chain_variables, read_service_variables, read_variables
 from swarmpy.stack.files.limits import YamlExpansionBudget
 from swarmpy.stack.files.tree import YamlNode
+from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.networks import StackNetwork
-from swarmpy.stack.service.gpus import parse_gpu_requests
 from swarmpy.stack.service.isolation import parse_init, parse_isolation, parse_sysctls
 from swarmpy.stack.service.volumes import StackVolumes, parse_mounts
 from swarmpy.stack.unquoted_scalars import docker_scalar_text
@@ -263,3 +265,44 @@ def _parse_test(node: YamlNode) -> tuple[str, ...]:
 def _is_test(node: YamlNode) -> bool:
     """Return whether a health check list starts with a valid test type, such as CMD."""
     return bool(node.items) and node.items[0].value in HEALTHCHECK_TYPES
+
+
+def parse_gpu_requests(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnostics) -> list[GpuRequest]:
+    """Parse all of a service's GPU requests."""
+    if "gpus" in keys and not isinstance(keys["gpus"].value, list):
+        found = diagnostics.read(keys, "gpus", path, _parse_gpu_request_count)
+        return [] if found is None else [found]
+    each = diagnostics.read_each(keys, "gpus", path, _parse_gpu_request)
+    for name in ("deploy", "resources", "reservations"):
+        path, keys = f"{path}.{name}", keys[name].mapping if name in keys else {}
+    return [one for _, one in (*each, *diagnostics.read_each(keys, "devices", path, _parse_gpu_request))]
+
+
+def _parse_gpu_request_count(node: YamlNode) -> GpuRequest:
+    return build_gpu_request("", parse_gpu_count(values.text(node)), (), ())
+
+
+def _parse_gpu_request(node: YamlNode) -> GpuRequest:
+    keys = node.mapping
+    ids, capabilities = (values.strings(keys[name]) if name in keys else () for name in ("device_ids", "capabilities"))
+    number = parse_gpu_count(values.text(keys["count"])) if "count" in keys else ALL_GPUS
+    return build_gpu_request(values.text(keys["driver"]) if "driver" in keys else "", number, ids, capabilities)
+
+
+def parse_log_driver(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnostics) -> LogDriver:
+    """Parse a service's log driver. An unsupported driver falls back to the default, which keeps logs on the node."""
+    logging = keys["logging"].mapping if "logging" in keys else {}
+    path = f"{path}.logging"
+    name = normalize_log_driver(diagnostics.read(logging, "driver", path, values.text) or "")
+    options = diagnostics.read(logging, "options", path, values.labels) or {}
+    if name and name not in DRIVERS:
+        message = f"is ignored: no node has the log driver {name}, so the logs stay on the nodes"
+        diagnostics.warn(logging["driver"], f"{path}.driver", message)
+        return LogDriver()
+    if name == "none" and options:
+        diagnostics.warn(logging["options"], f"{path}.options", "are ignored: the none driver stores no logs")
+        return LogDriver(name)
+    kept, warnings = drop_ignored_options(options)
+    for option, message in warnings.items():
+        diagnostics.warn(node_at(logging["options"], option), f"{path}.options.{option}", message)
+    return LogDriver(name, kept)

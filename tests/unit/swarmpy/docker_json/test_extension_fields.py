@@ -13,7 +13,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import service_document, spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
-from swarmpy.engine_api.restricted_updates import restricted_update
+from swarmpy.engine_api.service_updates import restricted_update
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort
 from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook

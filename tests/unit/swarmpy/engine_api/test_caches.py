@@ -1,4 +1,4 @@
-"""Service documents are rebuilt only when the service has changed."""
+"""Caches that make repeated list requests cheap: service documents, task specs and container list entries."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.engine_api.caches import ServiceDocumentCache
+from swarmpy.docker_json.container_summary import container_summary
+from swarmpy.engine_api.caches import ContainerSummaryCache, ServiceDocumentCache, to_docker_container
+from swarmpy.model.container import Container, ContainerConfig, ContainerState, ContainerStatus
 from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import ServiceSpec, TaskSpec
 
 
 def test_document_is_built_once_per_version() -> None:
@@ -25,3 +27,14 @@ def test_document_is_built_once_per_version() -> None:
         shown = msgspec.json.decode(msgspec.json.encode(documents.get(service, subnets, make)))
         assert shown == {"Spec": {"Name": service.name}, "Subnets": subnets}
     assert made == [1, 2, 2]
+
+
+def test_cached_entry_equals_a_fresh_one() -> None:
+    summaries = ContainerSummaryCache()
+    state = ContainerState(status=ContainerStatus.RUNNING, started_at=1000.0, pid=7)
+    one = Container(id="c1", name="web", config=ContainerConfig(task=TaskSpec()), state=state)
+    changed = msgspec.structs.replace(one, name="other")
+    for container, now in ((one, 1001.0), (one, 1100.0), (changed, 1100.0)):
+        kept, new = summaries.get(container, now), to_docker_container(container_summary(container, now), container)
+        assert msgspec.json.decode(msgspec.json.encode(kept)) == msgspec.json.decode(msgspec.json.encode(new))
+        assert list(kept) == list(new)

@@ -20,8 +20,8 @@ from swarmpy.client.images import PulledImage, RegisteredImage
 from swarmpy.client.sessions import Ended, Output, Ready, SessionEvent
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.engine_api.call import EngineState
-from swarmpy.engine_api.frames import STDERR, STDOUT, frame
 from swarmpy.engine_api.handlers.containers import not_found_error
+from swarmpy.engine_api.output import STDERR, STDOUT, frame
 from swarmpy.engine_api.server import make_app
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.model.container import Container, ContainerConfig, ContainerState, ContainerStatus

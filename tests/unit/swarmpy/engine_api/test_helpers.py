@@ -16,8 +16,7 @@ from swarmpy.docker_json.events import FILTERS, matches_filters, node_event
 from swarmpy.docker_json.filters import matches_name
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.errors import ApiError, translate_error
-from swarmpy.engine_api.frames import STDERR, frame
-from swarmpy.engine_api.log_request import LogQuery
+from swarmpy.engine_api.output import STDERR, LogQuery, frame
 from swarmpy.engine_api.profiles import (
     UPDATE_SERVICE,
     RouteAccessLevel,

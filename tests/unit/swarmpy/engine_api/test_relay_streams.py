@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from typing import cast
 
 from swarmpy.client.sessions import ContainerSession, Ended, Output, SessionEvent
-from swarmpy.engine_api.frames import STDOUT, SYSTEM_ERROR, frame
 from swarmpy.engine_api.handlers.container_streams import relay_streams
 from swarmpy.engine_api.hijack import HijackedConnection
+from swarmpy.engine_api.output import STDOUT, SYSTEM_ERROR, frame
 from swarmpy.errors import Code, SwarmError
 
 

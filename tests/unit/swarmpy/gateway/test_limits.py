@@ -6,8 +6,13 @@ import asyncio
 import socket
 from contextlib import ExitStack, closing
 
-from swarmpy.gateway.connections import MAX_UNAUTHENTICATED, ConnectionTable
-from swarmpy.gateway.handshakes import HANDSHAKE_BURST, HANDSHAKES_PER_S, HandshakeQueue
+from swarmpy.gateway.connections import (
+    HANDSHAKE_BURST,
+    HANDSHAKES_PER_S,
+    MAX_UNAUTHENTICATED,
+    ConnectionTable,
+    HandshakeQueue,
+)
 from swarmpy.gateway.listener import UNAUTHENTICATED_INPUT_BYTES, _relay_input
 from swarmpy.gateway.logins import MAX_DELAYED_CALLS, LoginLimiter
 from swarmpy.gateway.protocol import GatewayUpdate

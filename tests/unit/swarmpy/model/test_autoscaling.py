@@ -11,7 +11,7 @@ from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.create import create
 from swarmpy.cli.service.flags import CREATE_FLAGS
 from swarmpy.cli.service.spec_builder import build_spec
-from swarmpy.engine_api.replicas import keep_autoscaled_replicas, with_replicas_in_force
+from swarmpy.engine_api.service_updates import keep_autoscaled_replicas, with_replicas_in_force
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.service import Service
 from swarmpy.model.validate import validate_service

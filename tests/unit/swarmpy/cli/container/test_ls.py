@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.cli.container.ls import container_row
 from swarmpy.cli.output.filters import parse_filters
-from swarmpy.docker_json.container_filters import (
+from swarmpy.docker_json.filters import (
     CONTAINER_FILTERS,
     matches_container,
 )

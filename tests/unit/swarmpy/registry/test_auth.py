@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.registry.challenge import Challenge, choose_challenge, parse_challenges
+from swarmpy.registry.auth import Challenge, choose_challenge, parse_challenges
 
 
 def test_a_bearer_challenge_with_commas_in_its_scope() -> None:

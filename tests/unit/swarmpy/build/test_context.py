@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.build.dockerignore import parse_patterns, sendable_patterns
+from swarmpy.build.context import parse_patterns, sendable_patterns
 
 
 def test_patterns_are_normalized_as_in_docker() -> None:

@@ -1,16 +1,38 @@
-"""The query parameters of container and service log requests, and log line formatting."""
+"""A container's output as Docker sends it: the multiplexed stream format, and the options and lines of a log request.
+
+Without a TTY, each frame of the stream has a stream ID, a length and data.
+"""
 
 from __future__ import annotations
 
+import struct
 import sys
 from dataclasses import dataclass
+from typing import Final
 
 from swarmpy.client.log_lines import LogLine
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
 from swarmpy.engine_api.call import ApiCall
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.engine_api.frames import STDERR, STDOUT, frame
 from swarmpy.units import is_whole_number
+
+STDIN: Final = 0
+STDOUT: Final = 1
+STDERR: Final = 2
+SYSTEM_ERROR: Final = 3
+_HEADER: Final = struct.Struct(">BxxxL")
+
+RAW: Final = "application/vnd.docker.raw-stream"
+MULTIPLEXED: Final = "application/vnd.docker.multiplexed-stream"
+
+
+def frame(stream: int, data: bytes) -> bytes:
+    return _HEADER.pack(stream, len(data)) + data
+
+
+def content_type(version: tuple[int, int], *, tty: bool) -> str:
+    """Return the content type of an output stream. Clients before API 1.42 know only the raw type."""
+    return RAW if tty or version < (1, 42) else MULTIPLEXED
 
 
 @dataclass(frozen=True)

@@ -1,8 +1,14 @@
-"""Service updates under the `services` profile, which may change only the image, replicas and `ForceUpdate`."""
+"""Adjustments to the service updates of Docker's clients, which always send the whole spec back.
+
+They know only `Spec.Mode.Replicated.Replicas` and wait until that many tasks run, so an autoscaled service must show
+the count in force there. Under the `services` profile, an update may change only the image, replicas and `ForceUpdate`.
+"""
 
 from __future__ import annotations
 
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from swarmpy.docker_json.extension_fields import preserve_extension_fields
 from swarmpy.docker_json.fields import JsonObject
@@ -10,9 +16,38 @@ from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
 from swarmpy.model.allowlist.changes import with_fields
+from swarmpy.model.manual_scaling import manual_scaling_problem
+from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 
 _ALLOWED_CHANGES: Final = ("task.container.image", "task.force_update", "mode.replicas")
+
+
+def with_replicas_in_force(service: Service) -> Service:
+    """Return the service with the autoscaler's count in its spec, for display."""
+    if service.spec.autoscaling is None:
+        return service
+    return replace(service, spec=_with_replicas(service.spec, service.desired_replicas))
+
+
+def keep_autoscaled_replicas(service: Service, spec: ServiceSpec, read_version: int) -> tuple[ServiceSpec, list[str]]:
+    """Return a requested spec without a count that only echoes the autoscaler's, and a warning if one is ignored.
+
+    Args:
+        read_version: the version of the service that the client read.
+    """
+    if service.spec.autoscaling is None or spec.autoscaling is None:
+        return spec, []
+    kept, replicas = _with_replicas(spec, service.spec.mode.replicas), spec.mode.replicas
+    may_have_been_idle = service.scales_to_zero and read_version < service.version
+    if replicas == service.desired_replicas or (may_have_been_idle and not replicas):
+        return kept, []
+    problem = manual_scaling_problem(service.spec, spec)
+    return (kept, [f"the replica count {replicas} was ignored: {problem}"]) if problem else (spec, [])
+
+
+def _with_replicas(spec: ServiceSpec, replicas: int) -> ServiceSpec:
+    return replace(spec, mode=replace(spec.mode, replicas=replicas))
 
 
 def restricted_update(body: JsonObject, before: ServiceSpec) -> ServiceSpec | None:

@@ -1,0 +1,126 @@
+"""The keys under a Compose service's `x-swarmpy`: `update` and the hook, `autoscaling`, and `routes`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from swarmpy.errors import invalid
+from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.route import RouteSpec
+from swarmpy.model.route_claims import RouteClaims
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.parsing import routes
+from swarmpy.parsing.autoscaling import SETTINGS as AUTOSCALING_SETTINGS
+from swarmpy.parsing.autoscaling import PolicyFields
+from swarmpy.parsing.release import SETTINGS as RELEASE_SETTINGS
+from swarmpy.parsing.release import ReleaseFields
+from swarmpy.stack import values
+from swarmpy.stack.configs_secrets import StackConfigOrSecret
+from swarmpy.stack.diagnostics import StackDiagnostics, attribute_errors_to, did_you_mean
+from swarmpy.stack.files.tree import YamlNode
+from swarmpy.stack.key_paths import node_at
+from swarmpy.stack.service.container import child_mapping, replace_fields
+
+
+def parse_release(
+    keys: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
+) -> ReleasePolicy:
+    """Parse a service's release policy, recording the hook's key in `source_keys`."""
+    update = child_mapping(child_mapping(keys, "x-swarmpy"), "update")
+    fields: ReleaseFields = {}
+    for name, parse in RELEASE_SETTINGS.items():
+        fields |= (
+            diagnostics.read(update, name, f"{path}.x-swarmpy.update", partial(_parse_release_setting, parse)) or {}
+        )
+    if diagnostics.has_error_at(f"{path}.x-swarmpy.update"):
+        fields = {}  # or the valid settings would be reported for lacking the invalid one
+    return ReleasePolicy(**fields, before_update=_parse_hook(keys, path, source_keys, diagnostics))
+
+
+def _parse_release_setting(parse: Callable[[str], ReleaseFields], node: YamlNode) -> ReleaseFields:
+    return parse(values.text(node))
+
+
+def _parse_hook(
+    keys: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
+) -> UpdateHook | None:
+    """Parse `x-swarmpy.before_update`, or `x-pre_deploy`, which is Uncloud's name for it."""
+    own, other = child_mapping(child_mapping(keys, "x-swarmpy"), "before_update"), child_mapping(keys, "x-pre_deploy")
+    if own and other:
+        diagnostics.error(keys["x-pre_deploy"], f"{path}.x-pre_deploy", "repeats x-swarmpy.before_update: remove one")
+    if not own and not other:
+        return None
+    key = source_keys["release.before_update"] = "x-swarmpy.before_update" if own else "x-pre_deploy"
+    source_keys["release.before_update.timeout_s"] = f"{key}.timeout"
+    return replace_fields(
+        UpdateHook(),
+        command=diagnostics.read(own or other, "command", f"{path}.{key}", values.command),
+        timeout_s=diagnostics.read(own or other, "timeout", f"{path}.{key}", values.duration_s),
+    )
+
+
+def parse_autoscaling(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnostics) -> AutoscalingPolicy | None:
+    """Parse a service's autoscaling policy; None if it has none or a setting is invalid."""
+    given, path = child_mapping(child_mapping(keys, "x-swarmpy"), "autoscaling"), f"{path}.x-swarmpy.autoscaling"
+    fields: PolicyFields = {}
+    for name, parse in AUTOSCALING_SETTINGS.items():
+        fields |= diagnostics.read(given, name, path, partial(_parse_autoscaling_setting, parse)) or {}
+    policy = AutoscalingPolicy(**fields)
+    return None if policy == AutoscalingPolicy() or diagnostics.has_error_at(path) else policy
+
+
+def _parse_autoscaling_setting(parse: Callable[[str], PolicyFields], node: YamlNode) -> PolicyFields:
+    return parse(values.text(node))
+
+
+def parse_routes(
+    extension: dict[str, YamlNode], path: str, secrets: Mapping[str, StackConfigOrSecret], diagnostics: StackDiagnostics
+) -> tuple[RouteSpec, ...]:
+    """Parse the routes in a service's `x-swarmpy`. `secrets` are the stack's, by their names in the file."""
+    found = diagnostics.read_each(extension, "routes", f"{path}.x-swarmpy", partial(_parse_route, secrets=secrets))
+    return routes.merge_routes((), [fields for _, fields in found])
+
+
+def check_route_conflicts(
+    specs: Mapping[str, ServiceSpec], services: Mapping[str, YamlNode], diagnostics: StackDiagnostics
+) -> None:
+    """Report conflicts between the routes of two services, which would otherwise fail partway through a deploy."""
+    claims = RouteClaims()
+    for name, spec in specs.items():
+        for conflict in filter(None, map(claims.conflict, spec.routes)):
+            key = "x-swarmpy.routes"
+            diagnostics.error(node_at(services[name], key), f"services.{name}.{key}", conflict)
+        claims.add(f"service {name}", spec.routes)
+
+
+def _parse_route(node: YamlNode, secrets: Mapping[str, StackConfigOrSecret]) -> routes.RouteFields:
+    fields = (
+        _parse_route_mapping(node.mapping) if isinstance(node.value, dict) else routes.parse_route(values.text(node))
+    )
+    for field in ("allow", "basic_auth"):
+        if field in fields and not fields[field]:  # an unset variable must not open the route to everyone
+            raise invalid(f"{field} is empty: give it a value, or remove it")
+    for field in ("tls_secret", "basic_auth"):
+        if short := fields.get(field):
+            if short not in secrets:
+                hint = did_you_mean(short, secrets)
+                raise invalid(f'the secret "{short}" is not declared: add it to the top-level secrets{hint}')
+            fields[field] = secrets[short].name
+    return fields
+
+
+def _parse_route_mapping(keys: Mapping[str, YamlNode]) -> routes.RouteFields:
+    if not {"host", "port"} <= keys.keys():
+        raise invalid("a route needs a host and a port")
+    fields: routes.RouteFields = {
+        "host": routes.normalize_host(values.text(keys["host"])),
+        "path": routes.normalize_path(values.text(keys["path"])) if "path" in keys else "/",
+        "port": values.integer()(keys["port"]),
+    }
+    for name in routes.OPTION_NAMES:
+        if (node := keys.get(name.replace("-", "_"))) is not None:
+            with attribute_errors_to(node):
+                fields |= routes.parse_option(name, values.one_or_more(node))
+    return fields
