@@ -47,13 +47,17 @@ from swarmpy.worker.executor.task_host_connection import TaskHostConnection
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine import routes
-from swarmpy.worker.machine.docker_resources import read_docker_resources
-from swarmpy.worker.machine.haproxy_support import haproxy_problem
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import read_permissions
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
-from swarmpy.worker.machine.resources import NO_HAPROXY, MachineInfo, detect_machine
+from swarmpy.worker.machine.resources import (
+    NO_HAPROXY,
+    MachineInfo,
+    detect_machine,
+    haproxy_problem,
+    read_docker_resources,
+)
 from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.names import COMMON_PREFIX
@@ -166,7 +170,7 @@ class TaskRuntime:
         """Stop the standalone containers at node shutdown, and return the names of those still running."""
         if self.api is None:
             return ()
-        from swarmpy.worker.standalone.node_shutdown import stop_containers
+        from swarmpy.worker.standalone.recovery import stop_containers
 
         return await stop_containers(self.api)
 
@@ -188,8 +192,7 @@ class TaskRuntime:
                 if self.image_collector is not None:
                     group.create_task(self.image_collector.run())
                 if self.api is not None:
-                    from swarmpy.worker.standalone.node_restart import save_boot_marker
-                    from swarmpy.worker.standalone.recovery import recover_execs_and_pauses
+                    from swarmpy.worker.standalone.recovery import recover_execs_and_pauses, save_boot_marker
 
                     node_env = self._node_env
                     group.create_task(save_boot_marker(node_env.state_dir, node_env.boot_id, self.api.manager.ready))

@@ -56,7 +56,7 @@ from swarmpy.worker.membership.join import JoinResult, request_join
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles, manager_fetcher
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
 from swarmpy.worker.session.endpoints import DataPlaneConnection, EndpointUpdateForwarder
-from swarmpy.worker.session.hello_info import SessionHelloInfo
+from swarmpy.worker.session.local_node import SessionHelloInfo
 from swarmpy.worker.session.session import Session
 from swarmpy.worker.session.stats.sampler import StatsSampler
 from swarmpy.worker.task.runner import TaskRunner

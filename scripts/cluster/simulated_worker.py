@@ -8,8 +8,7 @@ from collections.abc import Callable
 
 from swarmpy.model.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.executor.exit import TaskExitResult, signal_number
-from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess
+from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess, TaskExitResult, signal_number
 from swarmpy.worker.health.checks import HealthCheckConfig, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.task.journal import TaskRecord

@@ -25,9 +25,8 @@ from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.teardown import ContainerTeardown
 from swarmpy.worker.executor.container.tree_copy import FileMetadata
 from swarmpy.worker.executor.directories import TaskDirectories
-from swarmpy.worker.executor.exit import TaskExitResult
 from swarmpy.worker.executor.ports import PortPool
-from swarmpy.worker.executor.protocol import ExistingTaskProcess
+from swarmpy.worker.executor.protocol import ExistingTaskProcess, TaskExitResult
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeInfoForTasks

@@ -7,8 +7,13 @@ from collections.abc import Callable, Mapping
 
 from swarmpy.model.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.executor.exit import TaskExitResult, signal_number
-from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess
+from swarmpy.worker.executor.protocol import (
+    ExecutorListener,
+    ExistingTaskProcess,
+    StartedProcess,
+    TaskExitResult,
+    signal_number,
+)
 from swarmpy.worker.health.checks import HealthCheckConfig, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult
 

@@ -30,7 +30,7 @@ from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles, manager_fetcher
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
 from swarmpy.worker.session.endpoints import DataPlaneConnection, EndpointUpdateForwarder, Event
-from swarmpy.worker.session.hello_info import SessionHelloInfo
+from swarmpy.worker.session.local_node import SessionHelloInfo
 from swarmpy.worker.session.session import Session
 from swarmpy.worker.task.journal import FileJournal, Journal
 from swarmpy.worker.task.runner import TaskRunner

@@ -18,8 +18,8 @@ from swarmpy.errors import Code, SwarmError, invalid, not_supported, preconditio
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import start_helper
-from swarmpy.worker.executor.exit import signal_number
 from swarmpy.worker.executor.process import ProcessExecutor
+from swarmpy.worker.executor.protocol import signal_number
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.standalone.exec_process import HANG_UP_GRACE_S, ExecParams
 from swarmpy.worker.standalone.lifecycle import EXIT_NOT_EXECUTABLE, start_error_exit_code

@@ -19,16 +19,15 @@ from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.stats_report import RouteSample, Traffic
 from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.endpoints import EndpointTable
+from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.maps import build_table
-from swarmpy.worker.edge.passwords import PasswordChecker
 from swarmpy.worker.edge.plan import Contents, Server, desired_contents, plan_commands
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
 from swarmpy.worker.edge.traffic import RouteTraffic, route_counts_between, traffic_between
 from swarmpy.worker.edge.versions import ResponseCounts, VersionCounter
-from swarmpy.worker.edge.wake import listen_for_wake_requests
 
 log = structlog.get_logger()
 

@@ -22,7 +22,7 @@ from swarmpy.model.spec import Ulimit
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
-from swarmpy.worker.executor.exit import signal_number
+from swarmpy.worker.executor.protocol import signal_number
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.templates import expand
 

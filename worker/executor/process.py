@@ -17,17 +17,15 @@ from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.ids import short_id
 from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.cpu_limiter import ExpiringSemaphore
-from swarmpy.worker.concurrency.file_tree_pool import run_tree_operation
+from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.protocols import TaskNetworking
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
-from swarmpy.worker.executor.exit import TaskExitResult, signal_number
 from swarmpy.worker.executor.log_source import log_source
 from swarmpy.worker.executor.plan import ProcessLaunchParams, has_own_network, plan_process, target_ports
 from swarmpy.worker.executor.ports import PortPool
-from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess
+from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess, TaskExitResult, signal_number
 from swarmpy.worker.executor.task_host_connection import TaskHost, TaskHostConnection, to_exit
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks, build_health_plan
 from swarmpy.worker.health.probe import ProbeResult, timeout_result

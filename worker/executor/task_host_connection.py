@@ -13,8 +13,7 @@ import structlog
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.executor.exit import TaskExitResult
-from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess
+from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess, TaskExitResult
 from swarmpy.worker.taskhost.client import ExecRequest, ExecResult, StartRequest, TaskExit, TaskInfo
 from swarmpy.worker.taskhost.client import StartResponse as HostStarted
 

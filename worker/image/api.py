@@ -16,7 +16,7 @@ from swarmpy.model.image import ImageLayer, LocalImage
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import parse_reference
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageEntry
 from swarmpy.worker.image.components import ImageComponents

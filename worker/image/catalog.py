@@ -11,7 +11,7 @@ from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.model.labels import PruneFilter
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import Container, ImageRecord
 from swarmpy.worker.image.holds import InUseImageTracker

@@ -25,7 +25,7 @@ from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.search import search
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.rpc.convert import to_proto
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.image.api import ImageApi
 from swarmpy.worker.image.catalog import ImageRemovalResult
 from swarmpy.worker.image.config import ImageConfig

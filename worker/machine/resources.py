@@ -1,4 +1,7 @@
-"""Detection of this node's platform, resources and capabilities, for its description to the managers."""
+"""Detection of this node's platform, resources and capabilities, for its description to the managers.
+
+These include the generic resources in Docker's daemon.json, and whether the installed HAProxy can serve routes.
+"""
 
 from __future__ import annotations
 
@@ -6,15 +9,23 @@ import os
 import platform
 import re
 import socket
+import subprocess
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
+import msgspec
+import structlog
+
 from swarmpy import __version__
+from swarmpy.daemon.node_file import parse_resources
+from swarmpy.errors import SwarmError
 from swarmpy.model.node import Capability, NodeDescription, Platform
 from swarmpy.model.spec import Resources
+from swarmpy.parsing import lenient_json
 
 _CAP_NET_BIND_SERVICE: Final = 10
 _CAP_SETGID: Final = 6
@@ -25,6 +36,14 @@ _NANO: Final = 10**9
 _NO_CONTAINERS: Final = "this worker runs process tasks only"
 NO_HAPROXY: Final = "HAProxy is not installed, so this node serves no routes (Debian package: haproxy)"
 _NO_NETWORKS: Final = "this worker does not support task networks"
+
+_log = structlog.get_logger()
+
+MIN_HAPROXY_VERSION: Final = (2, 6)
+"""Earlier versions cannot add servers at run time, and reject several of the rules."""
+_HAPROXY_TIMEOUT_S: Final = 30.0
+_HAPROXY_VERSION: Final = re.compile(r"^HA-?Proxy version (\d+)\.(\d+)", re.MULTILINE)
+_HAPROXY_FEATURES: Final = {"+LUA": "Lua", "+OPENSSL": "OpenSSL"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,3 +149,57 @@ def capability_bits(status: str) -> int:
     """Parse the effective capability mask from the contents of `/proc/<pid>/status`, or return 0."""
     match = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
     return int(match[1], 16) if match else 0
+
+
+class _DockerDaemonConfig(msgspec.Struct, rename="kebab"):
+    node_generic_resources: tuple[str, ...] = ()
+
+
+def read_docker_resources(directory: Path) -> Mapping[str, int | tuple[str, ...]]:
+    """Return Docker's generic resources as a count or names per kind. Return none if the file is missing or invalid."""
+    try:
+        config = lenient_json.decode((directory / "daemon.json").read_bytes() or b"{}", _DockerDaemonConfig)
+        values: defaultdict[str, list[str]] = defaultdict(list)
+        for entry in config.node_generic_resources:
+            kind, _, value = entry.partition("=")
+            values[kind.strip()].append(value.strip())
+        return parse_resources({kind: _parse_amount(some) for kind, some in values.items()})
+    except FileNotFoundError:
+        return {}
+    except (OSError, msgspec.MsgspecError, SwarmError) as error:
+        _log.warning("docker_generic_resources_ignored", reason=str(error))
+        return {}
+
+
+def _parse_amount(values: list[str]) -> int | list[str]:
+    return int(values[0]) if len(values) == 1 and values[0].isdecimal() else values
+
+
+def haproxy_problem(program: str) -> str:
+    """Run an installed HAProxy, and return why it cannot serve routes, with the fix; empty if it can."""
+    try:
+        result = subprocess.run(
+            [program, "-vv"], capture_output=True, text=True, errors="replace", timeout=_HAPROXY_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        defect = f"cannot be run ({error})"
+    else:
+        defect = find_haproxy_defect(result.stdout)
+    if not defect:
+        return ""
+    needed = ".".join(map(str, MIN_HAPROXY_VERSION))
+    return (
+        f"{program} {defect}, so this node serves no routes: install HAProxy {needed} or later, built with Lua and "
+        "OpenSSL, and restart swarmpyd"
+    )
+
+
+def find_haproxy_defect(build_information: str) -> str:
+    """Return what is wrong with the HAProxy that printed this for `haproxy -vv`; empty if nothing is."""
+    if (version := _HAPROXY_VERSION.search(build_information)) is None:
+        return "does not report its version with -vv"
+    if (int(version[1]), int(version[2])) < MIN_HAPROXY_VERSION:
+        return f"is version {version[1]}.{version[2]}"
+    words = build_information.split()
+    missing = [name for word, name in _HAPROXY_FEATURES.items() if word not in words]
+    return f"was built without {' and '.join(missing)}" if missing else ""

@@ -33,12 +33,10 @@ from swarmpy.worker.membership.certificate_process import CertificateRequestSubp
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.renewal import NodeCertificateRenewer
 from swarmpy.worker.runtime import TaskRuntime
-from swarmpy.worker.session.callbacks import SessionCallbacks
 from swarmpy.worker.session.edge import RouteUpdateForwarder
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
-from swarmpy.worker.session.hello_info import SessionHelloInfo
+from swarmpy.worker.session.local_node import DesiredRootCaDigests, SessionCallbacks, SessionHelloInfo
 from swarmpy.worker.session.role import AssignedRole, ManagerRejoinWatcher
-from swarmpy.worker.session.security import DesiredRootCaDigests
 from swarmpy.worker.session.session import Session
 from swarmpy.worker.session.stats.sampler import NodeUsageReader, StatsSampler
 from swarmpy.worker.session.tunnels.runner import TunnelRunner

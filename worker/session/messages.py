@@ -18,8 +18,8 @@ from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.assignments import AssignmentBatch, UnresolvedAssignment
 from swarmpy.worker.logs.follow import LogRange
 from swarmpy.worker.logs.subscriptions import LogChunk, Subscription
+from swarmpy.worker.session.local_node import DesiredRootCaDigests
 from swarmpy.worker.session.role import AssignedRole
-from swarmpy.worker.session.security import DesiredRootCaDigests
 
 MAX_VOLUME_NAMES: Final = 10_000
 """This many names of 255 characters fit in one message."""

@@ -31,17 +31,15 @@ from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.logs.subscriptions import LogSubscriptions
 from swarmpy.worker.session import messages
-from swarmpy.worker.session.callbacks import SessionCallbacks
 from swarmpy.worker.session.dns_queries import SessionDnsQueries
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 from swarmpy.worker.session.heartbeat_thread import HeartbeatThread
-from swarmpy.worker.session.hello_info import SessionHelloInfo
+from swarmpy.worker.session.local_node import SessionCallbacks, SessionHelloInfo
 from swarmpy.worker.session.manager_selector import ManagerSelector
 from swarmpy.worker.session.outbox import Outbox
 from swarmpy.worker.session.role import NodeRemovalDetector
-from swarmpy.worker.session.stats.reporter import SessionStatsReporter
+from swarmpy.worker.session.stats.reporters import SessionStatsReporter, TakeVersionCounts, VersionCountsReporter
 from swarmpy.worker.session.stats.sampler import StatsSampler
-from swarmpy.worker.session.stats.version_reporter import TakeVersionCounts, VersionCountsReporter
 from swarmpy.worker.task.runner import TaskRunner
 
 RETRY_BASE_S: Final = 0.1

@@ -20,10 +20,10 @@ from swarmpy.model.validate import validate_container
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.executor.container.components import ContainerSubsystem
 from swarmpy.worker.executor.container.files import ContainerFiles
-from swarmpy.worker.executor.exit import signal_number
+from swarmpy.worker.executor.protocol import signal_number
 from swarmpy.worker.image.types import PullEvent
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.oci.command import resolve_command

@@ -12,15 +12,19 @@ from swarmpy.model.event import NodeEvent
 from swarmpy.model.spec import Mount
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.standalone import attachment_events
-from swarmpy.worker.standalone.attachment_events import NO_NETWORKS, Networks
 from swarmpy.worker.standalone.events import (
     DEFAULT_STOP_DETAILS,
+    NO_NETWORKS,
+    Networks,
     StopDetails,
+    connected_networks,
     health_change_events,
+    network_change_events,
     record_change_events,
     task_change_events,
     user_action_event,
+    volume_mount_events,
+    volume_unmount_events,
 )
 from swarmpy.worker.standalone.record import ContainerRecord
 
@@ -66,9 +70,7 @@ class ContainerEventPublisher:
         )
         if before is not None and after is not None and before.is_running and after.is_running:
             self._publish_all(
-                attachment_events.network_change_events(
-                    record.id, _record_networks(before), _record_networks(after), self._clock.now()
-                )
+                network_change_events(record.id, _record_networks(before), _record_networks(after), self._clock.now())
             )
         if after is None:
             self._stop_details.pop(record.id, None)
@@ -76,7 +78,7 @@ class ContainerEventPublisher:
     def publish_task_change(self, task: Assignment, before: TaskStatus, after: TaskStatus | None) -> None:
         """Publish the events implied by a status change of a service container."""
         spec = task.version.task
-        networks = attachment_events.connected_networks(spec.networks, task.networks)
+        networks = connected_networks(spec.networks, task.networks)
         self._publish(
             task.id, spec.container.mounts, task_change_events(task, before, after, self._clock.now()), networks
         )
@@ -94,22 +96,12 @@ class ContainerEventPublisher:
         """Publish container events, adding network and volume events before `start` and after `die`."""
         for event in container_events:
             if event.action == _START_ACTION:
-                self._publish_all(
-                    attachment_events.network_change_events(container_id, NO_NETWORKS, networks, event.at)
-                )
-                self._publish_all(
-                    attachment_events.volume_mount_events(container_id, self._mounts(container_id, requested), event.at)
-                )
+                self._publish_all(network_change_events(container_id, NO_NETWORKS, networks, event.at))
+                self._publish_all(volume_mount_events(container_id, self._mounts(container_id, requested), event.at))
             self.events.publish(event)
             if event.action == _DIE_ACTION:
-                self._publish_all(
-                    attachment_events.network_change_events(container_id, networks, NO_NETWORKS, event.at)
-                )
-                self._publish_all(
-                    attachment_events.volume_unmount_events(
-                        container_id, self._mounts(container_id, requested), event.at
-                    )
-                )
+                self._publish_all(network_change_events(container_id, networks, NO_NETWORKS, event.at))
+                self._publish_all(volume_unmount_events(container_id, self._mounts(container_id, requested), event.at))
 
     def _publish_all(self, events: Iterator[NodeEvent]) -> None:
         for event in events:
@@ -117,4 +109,4 @@ class ContainerEventPublisher:
 
 
 def _record_networks(record: ContainerRecord) -> Networks:
-    return attachment_events.connected_networks(record.config.task.networks, record.networks)
+    return connected_networks(record.config.task.networks, record.networks)

@@ -17,8 +17,8 @@ from swarmpy.ids import new_id
 from swarmpy.model.container import Container, ContainerStatus
 from swarmpy.worker.containerd.types import ProcessExit, ProcessStatus
 from swarmpy.worker.executor.container.start_errors import translate_start_error
-from swarmpy.worker.executor.exit import signal_number
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
+from swarmpy.worker.executor.protocol import signal_number
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.oci.spec import build_exec_process
 from swarmpy.worker.oci.users import resolve_user

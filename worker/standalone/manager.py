@@ -17,9 +17,15 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timer, Timers
 from swarmpy.worker.standalone.event_feed import ContainerEventPublisher
-from swarmpy.worker.standalone.lifecycle import apply_status, to_assignment, with_next_run
+from swarmpy.worker.standalone.lifecycle import (
+    apply_status,
+    retry_delay_s,
+    should_start_with_node,
+    time_until_restart_s,
+    to_assignment,
+    with_next_run,
+)
 from swarmpy.worker.standalone.record import ContainerRecord, ContainerRecordStore
-from swarmpy.worker.standalone.restart import retry_delay_s, should_start_with_node, time_until_restart_s
 from swarmpy.worker.standalone.view import no_such_container
 from swarmpy.worker.task.runner import TaskRunner
 

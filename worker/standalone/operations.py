@@ -10,7 +10,7 @@ from swarmpy.errors import InvalidSpecError
 from swarmpy.model.container import Container, ContainerConfig
 from swarmpy.model.states import MountType
 from swarmpy.model.validate import validate_container
-from swarmpy.worker.executor.exit import signal_number
+from swarmpy.worker.executor.protocol import signal_number
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.standalone.service_containers import remove_service_container, stop_service_container
 

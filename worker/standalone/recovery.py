@@ -1,17 +1,85 @@
-"""Recovery of the exec processes and pauses that a crashed worker left behind."""
+"""Standalone containers across a restart: stopping them with the node, and recovering what a crashed worker left.
+
+A boot marker distinguishes a restart of the node (a reboot or a new swarmpyd process) from one of the worker alone.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import os
 from collections.abc import Mapping
 from functools import partial
+from pathlib import Path
 from typing import Final
 
+import structlog
+
+from swarmpy.errors import SwarmError
+from swarmpy.files import make_directory, write_atomic
+from swarmpy.linux import proc
 from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.standalone.exec_process import EXEC_ID_PREFIX, ExecProcess, call_with_retry
 from swarmpy.worker.standalone.record import ContainerRecord
 
+_log = structlog.get_logger()
+MAX_GRACE_S: Final = 60.0
+"""Upper limit on any container's stop grace period during node shutdown."""
+KILL_TIMEOUT_S: Final = 5.0
+
+_MARKER_PATH: Final = Path("worker", "life")
+
 _PAUSED_STATUSES: Final = (ProcessStatus.PAUSED, ProcessStatus.PAUSING)
+
+
+async def stop_containers(api: ContainerApi) -> tuple[str, ...]:
+    """Stop all containers, each with its own signal and grace period. Return the names of those that timed out."""
+    manager = api.manager
+    for record in tuple(manager.records.values()):
+        if record.paused:
+            try:
+                await api.unpause(record.id)
+            except SwarmError as error:
+                _log.warning("unpause_before_shutdown_failed", container=record.id, error=error.message)
+    stopping = manager.stop_all_for_shutdown(MAX_GRACE_S)
+    try:
+        async with asyncio.timeout(MAX_GRACE_S + KILL_TIMEOUT_S):
+            for one in stopping:
+                await manager.wait_until(one.id, lambda one=one: manager.is_idle(one.id))  # type: ignore[misc]  # bound at once
+    except TimeoutError:
+        return tuple(one.name for one in stopping if not manager.is_idle(one.id))
+    return ()
+
+
+def has_node_restarted(state_dir: Path, boot_id: str) -> bool:
+    """Return whether the node has restarted since `save_boot_marker` last ran.
+
+    False if the same swarmpyd only restarted the worker, and on the very first start.
+    """
+    try:
+        return (state_dir / _MARKER_PATH).read_text() != _boot_marker(boot_id)
+    except OSError:
+        return False
+
+
+async def save_boot_marker(state_dir: Path, boot_id: str, recovered: asyncio.Event) -> None:
+    """Save the boot id and swarmpyd's identity once the containers are recovered.
+
+    If the worker dies before that, the next one still sees a node restart.
+    """
+    await recovered.wait()
+    path = state_dir / _MARKER_PATH
+    try:
+        make_directory(path.parent)
+        write_atomic(path, _boot_marker(boot_id).encode())
+    except SwarmError as error:
+        _log.warning("boot_marker_write_failed", error=error.message)
+
+
+def _boot_marker(boot_id: str) -> str:
+    parent = os.getppid()
+    stat = proc.read_stat(parent)
+    return f"{boot_id} {parent} {stat.start_time if stat is not None else 0}\n"
 
 
 async def recover_execs_and_pauses(api: ContainerApi) -> None:

@@ -18,7 +18,7 @@ from swarmpy.model.spec import NetworkAttachment, Resources
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.reference import parse_reference
 from swarmpy.rpc.convert import from_proto, to_proto
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.image.progress import run_with_progress
 from swarmpy.worker.image.types import PullEvent
 from swarmpy.worker.standalone import commit, file_transfer, operations

@@ -12,7 +12,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.container import Container
 from swarmpy.rpc.convert import to_proto
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.logs.follow import LogRange, read_log
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.standalone.api import ContainerApi

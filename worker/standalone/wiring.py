@@ -21,8 +21,8 @@ from swarmpy.worker.standalone.event_feed import ContainerEventPublisher
 from swarmpy.worker.standalone.local.store import LocalNetworks
 from swarmpy.worker.standalone.manager import ContainerManager
 from swarmpy.worker.standalone.network_attacher import NetworkAttacher
-from swarmpy.worker.standalone.node_restart import has_node_restarted
 from swarmpy.worker.standalone.record import ContainerRecord, ContainerRecordStore
+from swarmpy.worker.standalone.recovery import has_node_restarted
 from swarmpy.worker.standalone.view import effective_mounts
 from swarmpy.worker.standalone.volumes import volumes_to_remove
 from swarmpy.worker.task.runner import TaskRunner

@@ -23,8 +23,7 @@ from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timers
-from swarmpy.worker.executor.exit import TaskExitResult
-from swarmpy.worker.executor.protocol import Executor, ExistingTaskProcess
+from swarmpy.worker.executor.protocol import Executor, ExistingTaskProcess, TaskExitResult
 from swarmpy.worker.task.draining import ConnectionDrainTracker, CountConnections, no_connections
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.health_monitor import HealthMonitor

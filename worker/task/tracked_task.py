@@ -17,7 +17,7 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
-from swarmpy.worker.executor.exit import TaskExitResult
+from swarmpy.worker.executor.protocol import TaskExitResult
 from swarmpy.worker.task.journal import TaskRecord
 from swarmpy.worker.task.state import Process, TaskStepInputs
 

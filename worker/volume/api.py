@@ -16,8 +16,7 @@ import structlog
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.labels import PruneFilter
 from swarmpy.model.volume import ANONYMOUS, LOCAL, LocalVolume, find_option_error
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
-from swarmpy.worker.concurrency.file_tree_pool import run_tree_operation
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively, run_tree_operation
 from swarmpy.worker.volume.catalog import VolumeCatalog, VolumeWithPath
 from swarmpy.worker.volume.store import Volume
 from swarmpy.worker.volume.users import VolumeUsage

@@ -20,7 +20,7 @@ from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.volume import LOCAL, OWNER_LABEL
-from swarmpy.worker.concurrency.file_tree_pool import run_tree_operation
+from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.records import PluginVolumeRecordStore
 from swarmpy.worker.volume.store import Volume, VolumeStore

@@ -9,7 +9,7 @@ from swarmpy.api.v1 import volumes_pb2_grpc
 from swarmpy.model.labels import PruneFilter
 from swarmpy.model.volume import LocalVolume
 from swarmpy.rpc.convert import to_proto
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.volume.api import VolumeApi
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

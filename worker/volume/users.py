@@ -10,7 +10,7 @@ from typing import Protocol
 from swarmpy.errors import SwarmError
 from swarmpy.model.states import MountType
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.cooperative import iterate_cooperatively
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.templates import expand

@@ -17,9 +17,8 @@ from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort
 from swarmpy.model.stats_report import Traffic
 from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.balancer_processes.child import LoadBalancerSubprocess
-from swarmpy.worker.dataplane.balancer_processes.counters import CounterTotals
+from swarmpy.worker.dataplane.balancer_processes.counters import CounterTotals, merge_traffic
 from swarmpy.worker.dataplane.balancer_processes.messages import ShutdownPhase
-from swarmpy.worker.dataplane.balancer_processes.traffic import merge_traffic
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute, ListenKey, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.balancer import LoadBalancer
 from swarmpy.worker.dataplane.proxy.reactor import Socket

@@ -14,7 +14,7 @@ from swarmpy.model.endpoints import Backend
 from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
-from swarmpy.worker.dataplane.balancer_processes.traffic import TrafficBuffer
+from swarmpy.worker.dataplane.balancer_processes.counters import TrafficBuffer
 from swarmpy.worker.dataplane.protocol import FrameDecoder
 from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.reactor import Socket

@@ -17,7 +17,7 @@ from swarmpy.linux import proc
 from swarmpy.model import network
 from swarmpy.model.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.cpu_limiter import ExpiringSemaphore
+from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import Mount, ProcessExit, ProcessStatus
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
@@ -30,11 +30,10 @@ from swarmpy.worker.executor.container.protocols import ContainerdClient, Contai
 from swarmpy.worker.executor.container.start_errors import is_aborted_start_error
 from swarmpy.worker.executor.container.teardown import ContainerTeardown, ignore_not_found
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
-from swarmpy.worker.executor.exit import TaskExitResult, signal_number
 from swarmpy.worker.executor.log_source import log_source
 from swarmpy.worker.executor.plan import target_ports
 from swarmpy.worker.executor.ports import PortPool
-from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess
+from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess, TaskExitResult, signal_number
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks, build_health_plan
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.health.probers import probe

@@ -15,8 +15,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.worker.containerd.types import Process, ProcessExit, ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.protocols import ContainerdClient
-from swarmpy.worker.executor.exit import TaskExitResult
-from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess
+from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess, TaskExitResult
 
 _FILTER: Final = 'topic=="/tasks/exit"'
 _RETRY_BASE_S: Final = 0.02

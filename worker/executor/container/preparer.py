@@ -29,8 +29,8 @@ from swarmpy.worker.executor.container.links import link_env, link_host_entries
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ImageProvider, TaskNetworking
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
-from swarmpy.worker.executor.exit import signal_number
 from swarmpy.worker.executor.plan import identity_env, spec_env
+from swarmpy.worker.executor.protocol import signal_number
 from swarmpy.worker.image.access import ImageUser
 from swarmpy.worker.image.types import Image, ProgressCallback, RootfsSnapshot, image_labels
 from swarmpy.worker.machine.namespace import is_pinned

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.concurrency.cpu_limiter import ExpiringSemaphore
+from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.protocols import TasksClient

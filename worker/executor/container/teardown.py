@@ -11,8 +11,7 @@ from weakref import WeakValueDictionary
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.concurrency.cpu_limiter import ExpiringSemaphore
-from swarmpy.worker.concurrency.file_tree_pool import run_tree_operation
+from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.protocols import (
     ContainerdClient,

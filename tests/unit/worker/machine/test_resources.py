@@ -1,3 +1,5 @@
+"""Detection of this node's platform, resources and capabilities, for its description to the managers."""
+
 from __future__ import annotations
 
 import os
@@ -7,7 +9,15 @@ from pathlib import Path
 import pytest
 
 from swarmpy.model.node import Capability
-from swarmpy.worker.machine.resources import capability_bits, detect_machine
+from swarmpy.worker.machine.resources import (
+    capability_bits,
+    detect_machine,
+    find_haproxy_defect,
+    haproxy_problem,
+    read_docker_resources,
+)
+
+FEATURES = "Feature list : -51DEGREES +LUA +OPENSSL -OPENSSL_AWSLC +PCRE2\n"
 
 
 @pytest.fixture
@@ -62,3 +72,44 @@ def test_containers_run_unless_something_is_missing(proc: Path) -> None:
     (proc / "self/status").write_text("CapEff:\t0\n")
     assert Capability.CONTAINER in detect_machine({}, containers="", proc=proc).capabilities
     assert detect_machine({}, containers="no runc", proc=proc).missing[Capability.CONTAINER] == "no runc"
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        (
+            '{"node-generic-resources": ["GPU=a", "GPU=b", "seat=4", "disk=fast"]}',
+            {"GPU": ("a", "b"), "seat": 4, "disk": ("fast",)},
+        ),
+        ('{"node-generic-resources": null, "log-driver": "local"}', {}),
+        ("", {}),
+        ('{"node-generic-resources": ["GPU=a", "GPU=1,2"]}', {}),
+        ("{", {}),
+    ],
+)
+def test_generic_resources_are_read_from_daemon_json(tmp_path: Path, text: str, found: object) -> None:
+    assert read_docker_resources(tmp_path) == {}
+    (tmp_path / "daemon.json").write_text(text)
+    assert read_docker_resources(tmp_path) == found
+
+
+@pytest.mark.parametrize(
+    ("output", "defect"),
+    [
+        (f"HAProxy version 2.6.12-1+deb12u4 2026/10/17\n{FEATURES}", ""),
+        (f"HAProxy version 3.0.11\n{FEATURES}", ""),
+        (f"HAProxy version 2.10-dev1\n{FEATURES}", ""),
+        (f"HAProxy version 2.4.24-0ubuntu0.22.04.1\n{FEATURES}", "is version 2.4"),
+        ("HA-Proxy version 1.8.27 2020/11/06\n", "is version 1.8"),
+        (f"HAProxy version 2.8.5\n{FEATURES.replace('+LUA', '-LUA')}", "was built without Lua"),
+        ("", "does not report its version with -vv"),
+    ],
+)
+def test_version_and_features(output, defect):
+    assert find_haproxy_defect(output) == defect
+
+
+def test_a_program_that_cannot_be_run_is_a_problem_with_a_fix(tmp_path):
+    problem = haproxy_problem(str(tmp_path / "haproxy"))
+    assert "cannot be run" in problem
+    assert "install HAProxy 2.6 or later" in problem

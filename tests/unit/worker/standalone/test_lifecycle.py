@@ -23,8 +23,8 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.standalone import lifecycle, names
+from swarmpy.worker.standalone.lifecycle import backoff_s, should_restart, should_start_with_node
 from swarmpy.worker.standalone.record import ContainerRecord, ContainerRecordStore
-from swarmpy.worker.standalone.restart import backoff_s, should_restart, should_start_with_node
 from swarmpy.worker.standalone.view import container_status, resolve_container_ref
 
 NO, FAILURE, ALWAYS, UNLESS = RestartKind.NO, RestartKind.ON_FAILURE, RestartKind.ALWAYS, RestartKind.UNLESS_STOPPED

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.states import TaskState
-from swarmpy.worker.executor.exit import TaskExitResult, signal_name, signal_number
+from swarmpy.worker.executor.protocol import TaskExitResult, signal_name, signal_number
 from swarmpy.worker.task.outcome import format_size, outcome_from_error, outcome_from_exit
 
 

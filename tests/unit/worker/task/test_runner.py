@@ -20,8 +20,7 @@ from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timers
-from swarmpy.worker.executor.exit import TaskExitResult
-from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess
+from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess, TaskExitResult
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.task.journal import TaskRecord

@@ -19,7 +19,7 @@ from swarmpy.model.endpoints import HostPort
 from swarmpy.model.spec import Healthcheck, LogDriver
 from swarmpy.worker.containerd.types import ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.files import ContainerFiles
-from swarmpy.worker.executor.exit import TaskExitResult
+from swarmpy.worker.executor.protocol import TaskExitResult
 from swarmpy.worker.image.types import PullEvent, PullStage
 from swarmpy.worker.logs.format import Stream
 from tests.support.clock import settle

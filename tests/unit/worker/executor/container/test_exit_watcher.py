@@ -11,8 +11,7 @@ from typing import Any, cast
 from swarmpy.worker.containerd.types import Event, Process, ProcessExit, ProcessStatus
 from swarmpy.worker.executor.container.exit_watcher import SHIM_RETRY_DELAY_S, SHIM_TIMEOUT_S, ContainerExitWatcher
 from swarmpy.worker.executor.container.protocols import ContainerdClient
-from swarmpy.worker.executor.exit import TaskExitResult
-from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess
+from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess, TaskExitResult
 from tests.support.clock import FakeClock, settle
 
 

@@ -1,16 +1,59 @@
-"""Callbacks for session messages about the node itself. The session dispatches task messages directly."""
+"""The interface between a session and its node: what the node reports in its hello, and the updates that it receives.
+
+Messages about tasks are not here: the session dispatches those directly.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.api.v1.dispatcher_pb2 import TunnelRequest
 from swarmpy.api.v1.edge_pb2 import EdgeUpdate
 from swarmpy.model.network_keys import KeyRing
+from swarmpy.model.node import NodeDescription
+from swarmpy.security.identity import Identity
 from swarmpy.worker.dataplane.dns_client import NameServer
 from swarmpy.worker.session.role import AssignedRole
-from swarmpy.worker.session.security import DesiredRootCaDigests
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionHelloInfo:
+    """The node details for a session's hello message.
+
+    Attributes:
+        describe: returns the node description; called at the start of each session.
+        node_id: this node's ID in the cluster.
+        manager_addr: returns `host:port` of this node's manager, or an empty string if it runs none.
+        feature_level: the store feature level that this manager supports.
+    """
+
+    describe: Callable[[], Awaitable[NodeDescription]]
+    addr: str
+    data_addr: str
+    boot_id: str
+    node_id: str = ""
+    manager_addr: Callable[[], str] = lambda: ""
+    feature_level: int = 0
+
+
+@dataclass(frozen=True)
+class DesiredRootCaDigests:
+    """Digests of the root CA that must issue the node's certificate, and of the root CA that it must trust.
+
+    A node that does not match renews at a random time within `within_s` seconds. `unlock_key` encrypts its manager's
+    data on disk; it is empty if autolock is off.
+    """
+
+    issuer: str
+    trusted: str
+    within_s: float = 0.0
+    unlock_key: str = ""
+
+    def is_met_by(self, identity: Identity) -> bool:
+        """Return whether the identity has the required issuer and trusted root."""
+        trusted = identity.trusted_root_digest
+        return (identity.issuer or trusted, trusted) == (self.issuer, self.trusted)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

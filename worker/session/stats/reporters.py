@@ -1,4 +1,4 @@
-"""The reports of requests by version, which a session sends while the leader has a release under analysis."""
+"""The reports that a session sends only when the leader asks: resource stats, and a release's requests by version."""
 
 from __future__ import annotations
 
@@ -9,8 +9,30 @@ import msgspec
 
 from swarmpy.clock import Clock
 from swarmpy.model.version_counts import REPORT_INTERVAL_S, VersionCounts
+from swarmpy.worker.session.stats.sampler import StatsSampler
 
 TakeVersionCounts = Callable[[], Awaitable[tuple[VersionCounts, ...]]]
+
+
+class SessionStatsReporter:
+    """Runs the sampler, if there is one, in the session's task group."""
+
+    def __init__(
+        self, sampler: StatsSampler | None, send: Callable[[bytes], Awaitable[None]], group: asyncio.TaskGroup
+    ) -> None:
+        self._sampler, self._send, self._group = sampler, send, group
+        self._period_s = 0.0
+        self._task: asyncio.Task[None] | None = None
+
+    def set_period(self, period_s: float) -> None:
+        """Start reporting, or change the period from the next report on."""
+        self._period_s = period_s
+        if self._task is None and self._sampler is not None:
+            self._task = self._group.create_task(self._sampler.run(lambda: self._period_s, self._send))
+
+    def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
 
 
 class VersionCountsReporter:

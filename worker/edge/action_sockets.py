@@ -1,4 +1,7 @@
-"""Password checks for basic auth. HAProxy's own user lists are part of its configuration, so it asks the worker."""
+"""The sockets on which HAProxy's Lua actions call the worker: to check a password, and to wake a service.
+
+HAProxy's own user lists are part of its configuration, so they cannot change while it runs.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,9 @@ MAX_PENDING: Final = 32
 _TIMEOUT_S: Final = 10.0
 _MAX_LINE_BYTES: Final = 2048
 _CRYPT_DATA_BYTES: Final = 256 * 1024  # more than `struct crypt_data` in glibc and in libxcrypt
+
+_WAKE_TIMEOUT_S: Final = 5.0
+_MAX_WAKE_LINE_BYTES: Final = 128
 
 
 @cache
@@ -83,3 +89,24 @@ class PasswordChecker:
         async with self._lock:
             is_allowed = await asyncio.to_thread(is_authorized, self._find_htpasswd(digest), authorization)
         return b"allow\n" if is_allowed else b"deny\n"
+
+
+async def listen_for_wake_requests(path: Path, on_request: Callable[[str], None]) -> asyncio.Server:
+    """Pass the service ID that each connection sends to `on_request`.
+
+    The socket's parent directories must admit only this user, and HAProxy inside its chroot.
+    """
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            async with asyncio.timeout(_WAKE_TIMEOUT_S):
+                on_request((await reader.readline()).decode().strip())
+            writer.write(b"ok\n")
+        except (OSError, ValueError) as error:
+            log.warning("wake_request_failed", error=repr(error))
+        finally:
+            writer.close()
+
+    server = await asyncio.start_unix_server(serve, path, limit=_MAX_WAKE_LINE_BYTES)
+    await asyncio.to_thread(path.chmod, 0o666)
+    return server

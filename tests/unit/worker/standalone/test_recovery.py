@@ -1,7 +1,8 @@
-"""Standalone containers are stopped at node shutdown and restarted with the node."""
+"""Standalone containers across a restart: stopping them with the node, and recovering what a crashed worker left."""
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.model.container import RestartKind, RestartRule
 from swarmpy.worker.standalone import lifecycle
-from swarmpy.worker.standalone.node_shutdown import stop_containers
+from swarmpy.worker.standalone.recovery import has_node_restarted, save_boot_marker, stop_containers
 from tests.support.clock import settle
 from tests.support.container_api import container_api
 from tests.unit.worker.standalone.test_lifecycle import record
@@ -53,3 +54,19 @@ async def test_pending_restart_is_deferred_until_the_node_starts(tmp_path: Path)
         await node.clock.advance(100.0)
         assert node.executor.calls.count("start c1") == 1
         assert node.manager.get("c1").next_run_at
+
+
+async def test_node_restart_is_still_detected_after_an_early_worker_crash(tmp_path: Path) -> None:
+    ready = asyncio.Event()
+    ready.set()
+    assert not has_node_restarted(tmp_path, "boot 1"), "there was none before"
+    await save_boot_marker(tmp_path, "boot 1", ready)
+    assert not has_node_restarted(tmp_path, "boot 1")
+    ready.clear()
+    noting = asyncio.create_task(save_boot_marker(tmp_path, "boot 2", ready))
+    await settle()
+    assert has_node_restarted(tmp_path, "boot 2")
+    assert has_node_restarted(tmp_path, "boot 2")
+    ready.set()
+    await noting
+    assert not has_node_restarted(tmp_path, "boot 2")
