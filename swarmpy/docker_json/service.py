@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import enum
+from collections.abc import Container, Mapping
 from types import MappingProxyType
-from typing import Final
+from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from swarmpy.docker_json.fragments import (
@@ -37,6 +39,7 @@ from swarmpy.model.spec import (
     TaskSpec,
     UpdateConfig,
 )
+from swarmpy.model.spec_fields import defaults, fields_of
 from swarmpy.model.states import ModeKind, Runtime, UpdateState, enum_name
 from swarmpy.template.optional_fields import OmitEmptyDocument, TruthyEmptyObject, sorted_by_key
 
@@ -163,28 +166,49 @@ def task_template(task: TaskSpec) -> Document:
                 "Reservations": resources_document(task.reservations),
             },
             "RestartPolicy": _restart_policy_document(task.restart),
-            "Placement": OmitEmptyDocument(
-                Constraints=list(task.placement.constraints),
+            "Placement": _document(
+                task.placement,
                 Preferences=[
                     {"Spread": {"SpreadDescriptor": one.removeprefix("spread=")}} for one in task.placement.preferences
                 ],
-                MaxReplicas=task.placement.max_replicas,
                 Platforms=[_platform(one) for one in task.placement.platforms],
-                Strategy=enum_name(task.placement.strategy) if task.placement.strategy else "",
-                VolumeAffinity=enum_name(task.placement.volume_affinity) if task.placement.volume_affinity else "",
             ),
             "ForceUpdate": task.force_update,
         },
-        Networks=[
-            OmitEmptyDocument(
-                {"Target": one.target}, Aliases=list(one.aliases), DriverOpts=sorted_by_key(one.driver_options)
-            )
-            for one in task.networks
-        ],
+        Networks=[_document(one) for one in task.networks],
         LogDriver={"Name": task.log_driver.name, "Options": sorted_by_key(task.log_driver.options)}
         if task.log_driver.name or task.log_driver.options
         else None,
     )
+
+
+def _document(struct: msgspec.Struct, always: Container[str] = (), **converted: Any) -> Document:
+    """Return a struct's fields under their JSON names in `spec_fields.py`, in the order of that table.
+
+    An empty field is omitted, unless it is in `always` or a parser would then assume a default that is not empty.
+
+    Args:
+        converted: the values that are not plain, by JSON name.
+    """
+    required, optional = dict[str, Any](), dict[str, Any]()
+    for field in fields_of(type(struct)):
+        if name := field.json.partition(" ")[0].partition(".")[0]:
+            value = converted[name] if name in converted else _plain_value(field.name, getattr(struct, field.name))
+            default = defaults(type(struct))[field.name]
+            has_default = bool(default) and not isinstance(default, msgspec.Struct)
+            (required if has_default or name in always else optional)[name] = value
+    return OmitEmptyDocument(required, **optional)
+
+
+def _plain_value(field: str, value: Any) -> Any:
+    match value:
+        case enum.IntEnum():
+            return enum_name(value) if value else ""
+        case tuple():
+            return list(value)
+        case dict():
+            return sorted_by_key(value)
+    return to_nanoseconds(value) if field.endswith("_s") else value
 
 
 def _platform(text: str) -> Document:
@@ -193,24 +217,9 @@ def _platform(text: str) -> Document:
 
 
 def _container(container: ContainerSpec, runtime: Runtime) -> Document:
-    return OmitEmptyDocument(
-        {
-            **({"Image": container.image} if runtime is Runtime.CONTAINER else {}),
-            "StopGracePeriod": to_nanoseconds(container.stop_grace_period_s),
-            "DrainTimeout": to_nanoseconds(container.drain_timeout_s),
-        },
-        Labels=sorted_by_key(container.labels),
-        Command=list(container.command),
-        Args=list(container.args),
-        Env=list(container.env),
-        Dir=container.workdir,
-        User=container.user,
-        Groups=list(container.groups),
-        Hostname=container.hostname,
-        TTY=container.tty,
-        OpenStdin=container.open_stdin,
-        Init=container.init,
-        ReadOnly=container.read_only,
+    return _document(
+        container,
+        always=("Image",) if runtime is Runtime.CONTAINER else (),
         Hosts=[_host_line(entry) for entry in container.hosts],
         DNSConfig=OmitEmptyDocument(
             Nameservers=list(container.dns),
@@ -220,14 +229,9 @@ def _container(container: ContainerSpec, runtime: Runtime) -> Document:
         Mounts=[mount_document(mount) for mount in container.mounts],
         Secrets=[_file_reference_document(secret, "Secret") for secret in container.secrets],
         Configs=[_file_reference_document(config, "Config") for config in container.configs],
-        CapabilityAdd=list(container.cap_add),
-        CapabilityDrop=list(container.cap_drop),
-        Sysctls=sorted_by_key(container.sysctls),
-        StopSignal=container.stop_signal,
         Healthcheck=healthcheck_document(container.healthcheck),
         Readiness=healthcheck_document(container.readiness),
         Ulimits=ulimits_document(container.ulimits),
-        OomScoreAdj=container.oom_score_adj,
         Isolation=None if container.isolation == DEFAULT_ISOLATION else isolation_document(container.isolation),
     )
 

@@ -5,9 +5,9 @@
 This row says that `ContainerSpec.env` is set by the flag `--env` and the stack file key `environment`, and is `Env` in
 Docker's JSON. A deployer may give it any value, and viewers see only the names of the variables.
 
-Error messages, the stack file schema, the allow-list, redaction, feature levels and rollbacks read this table. The
-parsers do not: `tests/test_spec_fields.py` checks that they agree with it. A field without a row is refused for
-deployers and hidden from everyone who gets redacted specs.
+Error messages, the stack file schema, `inspect`, the allow-list, redaction, feature levels and rollbacks read this
+table. The parsers are written by hand, and `tests/test_spec_fields.py` checks that they agree with it. A field without
+a row is refused for deployers and hidden from everyone who gets redacted specs.
 """
 
 # ruff: noqa: E501 - a row stays on one line, so that a search for any of its names shows all of it
@@ -127,6 +127,9 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
     ),
     spec.ContainerSpec: (
         Field("image", "--image", "image", "Image", FREE, PUBLIC),
+        Field("stop_grace_period_s", "--stop-grace-period", "stop_grace_period", "StopGracePeriod", FREE, PUBLIC),
+        Field("drain_timeout_s", "--drain-timeout", "x-swarmpy.drain_timeout", "DrainTimeout", FREE, PUBLIC, extension=True),
+        Field("labels", "--container-label", "labels", "Labels", CHECKED, PUBLIC),
         Field("command", "--entrypoint", "entrypoint", "Command", FREE, PROGRAM),
         Field("args", "--args", "command", "Args", FREE, SECRET),
         Field("env", "--env", "environment", "Env", FREE, ENVIRONMENT),
@@ -134,15 +137,10 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("user", "--user", "user", "User", FREE, PUBLIC),
         Field("groups", "--group", "group_add", "Groups", FREE, PUBLIC),
         Field("hostname", "--hostname", "hostname", "Hostname", CHECKED, PUBLIC),
-        Field("labels", "--container-label", "labels", "Labels", CHECKED, PUBLIC),
         Field("tty", "--tty", "tty", "TTY", FREE, PUBLIC),
+        Field("open_stdin", "", "stdin_open", "OpenStdin", FREE, PUBLIC, level=6),
         Field("init", "--init", "init", "Init", FREE, PUBLIC),
         Field("read_only", "--read-only", "read_only", "ReadOnly", FREE, PUBLIC),
-        Field("stop_signal", "--stop-signal", "stop_signal", "StopSignal", FREE, PUBLIC),
-        Field("stop_grace_period_s", "--stop-grace-period", "stop_grace_period", "StopGracePeriod", FREE, PUBLIC),
-        Field("drain_timeout_s", "--drain-timeout", "x-swarmpy.drain_timeout", "DrainTimeout", FREE, PUBLIC, extension=True),
-        Field("healthcheck", "--health-*", "healthcheck", "Healthcheck", FREE, PUBLIC),
-        Field("readiness", "--ready-*", "x-swarmpy.readiness", "Readiness", FREE, PUBLIC, extension=True),
         Field("hosts", "--host", "extra_hosts", "Hosts", FREE, PUBLIC),
         Field("dns", "--dns", "dns", "DNSConfig.Nameservers", FREE, PUBLIC),
         Field("dns_search", "--dns-search", "dns_search", "DNSConfig.Search", FREE, PUBLIC),
@@ -153,10 +151,12 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("cap_add", "--cap-add", "cap_add", "CapabilityAdd", CHECKED, PUBLIC),
         Field("cap_drop", "--cap-drop", "cap_drop", "CapabilityDrop", FREE, PUBLIC),
         Field("sysctls", "--sysctl", "sysctls", "Sysctls", CHECKED, PUBLIC),
+        Field("stop_signal", "--stop-signal", "stop_signal", "StopSignal", FREE, PUBLIC),
+        Field("healthcheck", "--health-*", "healthcheck", "Healthcheck", FREE, PUBLIC),
+        Field("readiness", "--ready-*", "x-swarmpy.readiness", "Readiness", FREE, PUBLIC, extension=True),
         Field("ulimits", "--ulimit", "ulimits", "Ulimits", CHECKED, PUBLIC),
         Field("oom_score_adj", "--oom-score-adj", "oom_score_adj", "OomScoreAdj", CHECKED, PUBLIC),
         Field("isolation", "", ".", "Isolation Privileges", FREE, PUBLIC, level=5, extension=True),
-        Field("open_stdin", "", "stdin_open", "OpenStdin", FREE, PUBLIC, level=6),
     ),
     spec.Healthcheck: (
         Field("test", "--*-cmd", ".test", "Test", FREE, PROBE),

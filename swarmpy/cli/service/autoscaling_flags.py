@@ -6,6 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.manual_scaling import check_manual_scaling
@@ -13,6 +14,18 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.parsing.autoscaling import NO_TARGETS, SETTINGS, PolicyFields, parse_targets
 
+AUTOSCALING_FLAGS: Final = (
+    Flag(
+        "scale-on",
+        "TARGET",
+        "Load for one task: cpu=PERCENT, requests=PER_SECOND, connections=NUMBER or none",
+        many=True,
+    ),
+    Flag("replicas-min", "NUMBER", "Minimum number of tasks with --scale-on (default: 1)"),
+    Flag("replicas-max", "NUMBER", "Maximum number of tasks with --scale-on"),
+    Flag("scale-down-after", "DURATION", "How long the load must be lower before tasks are removed (default: 5m)"),
+    Flag("idle-after", "DURATION|none", "Stop all tasks after this long without traffic; the next client starts them"),
+)
 _SETTINGS_BY_FLAG: Final = {
     "replicas-min": "min",
     "replicas-max": "max",

@@ -10,7 +10,8 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.cli.flags.isolation import apply_isolation_flags
+from swarmpy.cli.flags import isolation
+from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.errors import invalid
 from swarmpy.model.constraints import normalize_constraint
@@ -28,6 +29,42 @@ from swarmpy.units import is_whole_number
 
 _RESET: Final = "RESET"
 NO_NETWORK_NAMES: Final[Mapping[str, str]] = MappingProxyType({})
+
+LIST_FLAGS: Final = (
+    *isolation.LIST_FLAGS,
+    Flag("config", "CONFIG", "Config to mount: NAME, or source=NAME,target=PATH,uid=0,gid=0,mode=0444", many=True),
+    Flag("dns", "ADDRESS", "DNS server", many=True),
+    Flag("dns-option", "OPTION", "DNS resolver option", many=True),
+    Flag("dns-search", "DOMAIN", "DNS search domain", many=True),
+    Flag("host", "NAME:ADDRESS", "Host-to-IP mapping in /etc/hosts", many=True),
+    Flag("mount", "MOUNT", "Filesystem mount: type=bind|volume|tmpfs,source=...,target=...", many=True),
+    Flag("secret", "SECRET", "Secret to mount: NAME, or source=NAME,target=PATH,uid=0,gid=0,mode=0444", many=True),
+    Flag("sysctl", "NAME=VALUE", "Namespaced kernel parameter", many=True),
+    Flag("constraint", "EXPRESSION", "Placement constraint, such as node.labels.zone==a", many=True),
+    Flag(
+        "placement-pref",
+        "spread=LABEL",
+        "Placement preference: spread tasks evenly over the values of node.labels.NAME",
+        many=True,
+    ),
+    Flag("container-label", "KEY=VALUE", "Container label", many=True),
+    Flag("env", "KEY[=VALUE]", "Environment variable", short="e", many=True),
+    Flag("expose", "PORT[/PROTOCOL]", "Unpublished port, reachable only through the service name", many=True),
+    Flag(
+        "generic-resource", "KIND=NUMBER", "Generic resource to reserve, as declared in a node's node.toml", many=True
+    ),
+    Flag("group", "GROUP", "Supplementary group of the task's user", many=True),
+    Flag("label", "KEY=VALUE", "Service label", short="l", many=True),
+    Flag("network", "NETWORK", "Network to attach to: NAME, or name=NAME,alias=ALIAS", many=True),
+    Flag("publish", "PORT", "Published port: [PUBLISHED:]TARGET[/PROTOCOL][,OPTION=VALUE...]", short="p", many=True),
+    Flag("ulimit", "NAME=SOFT[:HARD]", "Ulimit for the task's processes", many=True),
+)
+
+# These have no -add/-rm pairs: --cap-add undoes --cap-drop, and vice versa.
+CAPABILITY_FLAGS: Final = (
+    Flag("cap-add", "CAPABILITY", "Add a Linux capability, or ALL", many=True),
+    Flag("cap-drop", "CAPABILITY", "Drop a Linux capability, or ALL", many=True),
+)
 
 
 def apply_list_flags(
@@ -111,7 +148,7 @@ def _apply_container_flags(
             CONFIGS_DIR,
         ),
         sysctls=_merge_labels(container.sysctls, flags, f"sysctl{added}", _strip_values(to_remove("sysctl"))),
-        isolation=apply_isolation_flags(container.isolation, flags, added=added, removed=removed),
+        isolation=isolation.apply_isolation_flags(container.isolation, flags, added=added, removed=removed),
         **_merge_capabilities(container, flags),
         ulimits=merge_ulimits(
             container.ulimits, flags.parse_items(f"ulimit{added}", parse_ulimit), _strip_values(to_remove("ulimit"))

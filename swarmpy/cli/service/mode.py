@@ -7,11 +7,24 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.model.schedule import load_timezone, next_run_after
 from swarmpy.model.spec import Schedule, ServiceMode, with_replicas
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, enum_name
 
+MODE_FLAGS: Final = (
+    Flag("replicas", "NUMBER", "Number of tasks; for a job, the number of completions (default: 1)"),
+    Flag("max-concurrent", "NUMBER", "Maximum number of concurrent tasks of a replicated job, 0 for all (default: 0)"),
+    Flag("schedule", "CRON", "Cron schedule of a job, such as '*/5 * * * *'; empty for none"),
+    Flag(
+        "schedule-concurrency",
+        "forbid|allow|replace",
+        "What to do if a run is due while the previous one is still active (default: forbid)",
+    ),
+    Flag("schedule-history-limit", "NUMBER", "Number of past runs to keep (default: 5)"),
+    Flag("schedule-timezone", "ZONE", "Time zone of the schedule, such as Europe/Berlin (default: UTC)"),
+)
 _JOB_MODES: Final = (ModeKind.REPLICATED_JOB, ModeKind.GLOBAL_JOB)
 _REPLICATED_MODES: Final = (ModeKind.REPLICATED, ModeKind.REPLICATED_JOB)
 _MODES_BY_FLAG: Final[Mapping[str, tuple[ModeKind, ...]]] = {

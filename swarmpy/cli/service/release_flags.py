@@ -2,13 +2,29 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
+from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.scalar_flags import split_command
 from swarmpy.model.release import UpdateHook
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.parsing.release import SETTINGS, ReleaseFields
+
+RELEASE_FLAGS: Final = (
+    Flag("before-update", "COMMAND", "Command to run once in a new version before it is rolled out; empty for none"),
+    Flag("before-update-timeout", "DURATION", "Maximum time for the --before-update command (default: 5m)"),
+    Flag("update-canary", "NUMBER|PERCENT|all|none", "Tasks that try a new version first; all is blue-green"),
+    Flag(
+        "update-canary-weight", "PERCENT|auto", "Share of the traffic for the canaries (default: auto, by task count)"
+    ),
+    Flag("update-promote", "DURATION|manual", "When to promote the canaries (default: manual)"),
+    Flag("update-max-errors", "PERCENT|none", "Roll back if a larger share of the new version's HTTP requests fails"),
+    Flag("update-max-latency", "DURATION|none", "Roll back if the new version's HTTP responses take longer"),
+    Flag("update-deadline", "DURATION", "Time without progress after which an update fails (default: 10m)"),
+)
 
 
 def apply_release_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:

@@ -2,11 +2,28 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
+from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.parsing.routes import merge_routes, parse_address, parse_route, parse_tls
+
+ROUTE_FLAG: Final = Flag(
+    "route",
+    "ROUTE",
+    "HTTPS route: HOST[/PATH]:PORT[,OPTION...], with the options tls=MODE, strip-prefix, redirect-from=HOST, "
+    "allow=CIDR, basic-auth=SECRET, hsts[=DURATION], timeout=DURATION, maintenance, sticky, scheme=https, "
+    "http2=false and keep-redirects",
+    many=True,
+)
+TLS_FLAG: Final = Flag(
+    "tls",
+    "acme|internal|secret:NAME|off",
+    "Certificate source for the routes in this command, or else for all of the service's routes (default: acme)",
+)
 
 
 def apply_route_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:

@@ -1,13 +1,14 @@
-"""Single-value service flags applied to a spec. Fields whose flags are not given stay unchanged."""
+"""Single-value service flags, and how they change a spec. Fields whose flags are not given stay unchanged."""
 
 from __future__ import annotations
 
 import shlex
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
-from swarmpy.cli.flags import health
+from swarmpy.cli.flags import health, isolation
+from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.mode import apply_mode_flags
 from swarmpy.errors import invalid
@@ -38,6 +39,96 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 READY_INTERVAL_S = 1.0
 """Default readiness probe interval. It is short so that a new task receives traffic quickly."""
+
+
+def _probe_flags() -> tuple[Flag, ...]:
+    return (
+        health.COMMAND_FLAG,
+        Flag("health-http", "[:PORT]/PATH", "HTTP health check: a path that returns 200-399 while the task is healthy"),
+        Flag(
+            "health-tcp", "PORT", "TCP health check: a target port that accepts connections while the task is healthy"
+        ),
+        *health.TIMING_FLAGS,
+        Flag("no-healthcheck", "", "Disable the image's health check"),
+        Flag(
+            "ready-cmd", "COMMAND", "Shell command to run as the readiness check; only ready tasks receive connections"
+        ),
+        Flag("ready-http", "[:PORT]/PATH", "HTTP readiness check: a path that returns 200-399 while the task is ready"),
+        Flag("ready-tcp", "PORT", "TCP readiness check: a target port that accepts connections once the task is ready"),
+        Flag("ready-interval", "DURATION", "Time between readiness checks (default: 1s)"),
+    )
+
+
+def _rollout_flags(kind: str) -> tuple[Flag, ...]:
+    actions = "pause|continue|rollback" if kind == "update" else "pause|continue"
+    return (
+        Flag(f"{kind}-delay", "DURATION", f"Delay between task {kind}s (default: 0s)"),
+        Flag(f"{kind}-failure-action", actions, f"Action on {kind} failure (default: pause)"),
+        Flag(
+            f"{kind}-max-failure-ratio",
+            "RATIO",
+            f"Failure ratio to tolerate during the {kind}, from 0 to 1 (default: 0)",
+        ),
+        Flag(f"{kind}-monitor", "DURATION", f"Time to monitor each task for failure after its {kind} (default: 5s)"),
+        Flag(f"{kind}-order", "start-first|stop-first", f"Order of operations during the {kind} (default: stop-first)"),
+        Flag(f"{kind}-parallelism", "NUMBER", f"Maximum number of simultaneous task {kind}s, 0 for all (default: 1)"),
+    )
+
+
+SCALAR_FLAGS: Final = (
+    Flag("drain-timeout", "DURATION", "Maximum time to drain the connections of a stopping task (default: 5s)"),
+    Flag(
+        "endpoint-mode",
+        "vip|dnsrr",
+        "Resolve the service name to a virtual IP or, by DNS round-robin, to its tasks (default: vip)",
+    ),
+    Flag(
+        "entrypoint",
+        "COMMAND",
+        "Override the image's entrypoint; for a host process, the command that precedes the arguments",
+    ),
+    *_probe_flags(),
+    Flag("hostname", "NAME", "Container hostname; may contain placeholders such as {{.Task.Slot}}"),
+    *isolation.SCALAR_FLAGS,
+    Flag("init", "", "Run an init process that forwards signals and reaps zombie processes"),
+    Flag("limit-cpu", "CPUS", "CPU limit per task, such as 0.5"),
+    Flag("limit-memory", "BYTES", "Memory limit per task, such as 64m"),
+    Flag("limit-pids", "NUMBER", "Limit on processes and threads per task, 0 for unlimited"),
+    Flag(
+        "log-driver",
+        "DRIVER",
+        "Logging driver: json-file, local, journald, syslog, gelf, fluentd, loki or none (default: json-file)",
+    ),
+    Flag("log-opt", "NAME=VALUE", "Logging driver option, such as max-size, tag or labels", many=True),
+    Flag("oom-score-adj", "NUMBER", "Out-of-memory score adjustment, -1000 to 1000"),
+    Flag("read-only", "", "Mount the container's root filesystem as read-only"),
+    Flag(
+        "placement-strategy",
+        "spread|binpack",
+        "Schedule tasks on the least loaded (spread) or the most loaded (binpack) node",
+    ),
+    Flag(
+        "volume-affinity",
+        "prefer|require|none",
+        "Keep tasks on the node with their local volumes (default: require for per-slot volumes, else prefer)",
+    ),
+    Flag("replicas-max-per-node", "NUMBER", "Maximum number of tasks per node, 0 for unlimited"),
+    Flag("reserve-cpu", "CPUS", "CPUs to reserve per task"),
+    Flag("reserve-memory", "BYTES", "Memory to reserve per task"),
+    Flag("restart-condition", "any|on-failure|none", "When to restart a stopped task (default: any)"),
+    Flag(
+        "restart-delay", "DURATION", "Delay before restarting a task (default: none at first, then backing off to 30s)"
+    ),
+    Flag("restart-max-attempts", "NUMBER", "Maximum number of restarts of a task, 0 for unlimited"),
+    Flag("restart-window", "DURATION", "Time window in which restarts are counted"),
+    *_rollout_flags("rollback"),
+    Flag("stop-grace-period", "DURATION", "Time to wait after the stop signal before killing a task (default: 10s)"),
+    Flag("stop-signal", "SIGNAL", "Signal to stop a task (default: SIGTERM)"),
+    Flag("tty", "", "Allocate a pseudo-TTY", short="t"),
+    *_rollout_flags("update"),
+    Flag("user", "NAME|UID[:GROUP|GID]", "User to run as", short="u"),
+    Flag("workdir", "DIR", "Working directory", short="w"),
+)
 
 
 def apply_scalar_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
