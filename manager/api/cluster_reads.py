@@ -63,6 +63,8 @@ _VISIBLE_FIELDS: Final[Mapping[str, str]] = {
 _SPEC_FIELDS: Final = {struct.__name__: {row.name: row.sensitivity for row in fields_of(struct)} for struct in FIELDS}
 """The sensitivity of each field in the messages of a service's spec, which `_VISIBLE_FIELDS` does not list."""
 
+_TEXT_TYPES: Final = (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_MESSAGE)
+
 
 def redact(response: Message) -> Message:
     """Return a copy of a response with disallowed strings cleared.
@@ -81,20 +83,27 @@ def _redact_in_place(message: Message) -> None:
     spec_fields = _SPEC_FIELDS.get(message.DESCRIPTOR.name, {})
     for field, value in message.ListFields():
         sensitivity = spec_fields.get(field.name, Sensitivity.PUBLIC if field.name in visible else Sensitivity.PRIVATE)
-        is_map = field.message_type is not None and field.message_type.GetOptions().map_entry
-        is_secret = sensitivity not in (Sensitivity.PUBLIC, Sensitivity.PRIVATE)
-        if field.message_type is not None and not is_map and not is_secret:
-            for item in (value,) if isinstance(value, Message) else value:
-                _redact_in_place(item)
-        elif sensitivity is Sensitivity.PUBLIC:
-            continue
-        elif sensitivity is Sensitivity.ENVIRONMENT:
-            value[:] = [f"{pair.partition('=')[0]}=" for pair in value]
-        elif sensitivity is Sensitivity.PROBE:
-            del value[1:]
-        elif sensitivity is Sensitivity.UNCLASSIFIED:
-            message.ClearField(field.name)
-        elif is_map and field.message_type.fields_by_name["value"].type == FieldDescriptor.TYPE_STRING:
-            value.update(dict.fromkeys(value, ""))
-        elif is_secret or is_map or field.type in (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES):
-            message.ClearField(field.name)
+        is_struct = field.message_type is not None and not field.message_type.GetOptions().map_entry
+        match sensitivity:
+            case Sensitivity.PUBLIC | Sensitivity.PRIVATE if is_struct:
+                for item in (value,) if isinstance(value, Message) else value:
+                    _redact_in_place(item)
+            case Sensitivity.PUBLIC:
+                pass
+            case Sensitivity.PRIVATE if field.type not in _TEXT_TYPES:
+                pass
+            case Sensitivity.PRIVATE | Sensitivity.SECRET if _is_string_map(field):
+                value.update(dict.fromkeys(value, ""))
+            case Sensitivity.ENVIRONMENT:
+                value[:] = [f"{pair.partition('=')[0]}=" for pair in value]
+            case Sensitivity.PROBE:
+                del value[1:]
+            case _:
+                message.ClearField(field.name)
+
+
+def _is_string_map(field: FieldDescriptor) -> bool:
+    entry = field.message_type
+    if entry is None or not entry.GetOptions().map_entry:
+        return False
+    return entry.fields_by_name["value"].type == FieldDescriptor.TYPE_STRING
