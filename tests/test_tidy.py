@@ -70,6 +70,7 @@ PURE: Final = (
     "swarmpy/spec_diff",
     "swarmpy/template",
     "swarmpy/rpc/convert.py",
+    "swarmpy/rpc/policy.py",
     "swarmpy/ids.py",
     "swarmpy/errors.py",
     "swarmpy/reasons.py",

@@ -25,6 +25,8 @@ from swarmpy.manager.store.tables import (
     SERVICE_HISTORY,
     SERVICE_VERSIONS,
     SERVICES,
+    TABLES,
+    Scope,
     Table,
 )
 from swarmpy.manager.store.view import StoreView
@@ -54,7 +56,7 @@ _TABLES: Final[Mapping[ExceptionKind, Table[Any]]] = {
     ExceptionKind.SECRET: SECRETS,
     ExceptionKind.CONFIG: CONFIGS,
 }
-_CHECKED_TABLES: Final = (SERVICES, *_TABLES.values())
+_CHECKED_TABLES: Final = tuple(table for table in TABLES if table.scope is Scope.STACK)
 _KEPT_BY_ROLLBACK: Final = (*SCALING_FIELDS, "mode")
 
 

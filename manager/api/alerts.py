@@ -21,8 +21,7 @@ from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.alerts import MAX_RECEIVERS, AlertReceiver, ReceiverKind, ReceiverStatus, check_receiver_url
 from swarmpy.model.validate.names import check_config_or_secret_name
 
@@ -56,7 +55,6 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         kind, receiver_id = ReceiverKind(request.kind), new_id(self._random_bytes)
 
         def change(tx: Transaction) -> str:
-            require_feature_level(get_cluster(tx), "alerts", features.ALERTS)
             if len(tx.all(ALERT_RECEIVERS)) >= MAX_RECEIVERS:
                 raise precondition(f"a cluster can have {MAX_RECEIVERS} alert receivers: remove one first")
             name = request.name or _unused_name(tx, kind)

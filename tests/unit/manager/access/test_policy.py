@@ -108,6 +108,7 @@ def test_every_table_has_the_fields_that_its_scope_needs():
         fields = {field.name: field.type for field in msgspec.structs.fields(table.row)}
         if table.scope is tables.Scope.STACK:
             assert {"name", "labels"} <= set(fields["spec"].__struct_fields__), table.name
+            assert {"name", "stack"} <= {index.name for index in table.indexes}, table.name
         elif table.scope is tables.Scope.SERVICE:
             assert "service_id" in fields, table.name
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError
 from swarmpy.manager.api.alerts import AlertsServicer
@@ -40,7 +41,7 @@ class Rig:
         self.store, self.log, self.clock = store, log, FakeClock()
         self.attempts, self.failures, self.hanging, self.disks, self.has_quorum = [], [], set(), {}, True
         self.loop = AlertLoop(store, self.clock, os.urandom, self, lambda: self.disks, self._read_barrier)
-        self.api = AlertsServicer(store, self.clock, os.urandom, self, self.loop.last_outcome)
+        self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.loop.last_outcome)
 
     async def send(self, url, message):
         self.attempts.append((self.clock.monotonic(), url, message and json.loads(message.body)))
