@@ -22,6 +22,8 @@ SPEC = ServiceSpec(task=TaskSpec(container=ContainerSpec(env=("A=1", "B=2"))))
         ("task.reservations.memory_bytes", "deploy.resources.reservations.memory"),
         ("task.restart.delay_s", "deploy.restart_policy.delay"),
         ("update.monitor_s", "deploy.update_config.monitor"),
+        ("task.placement.strategy", "x-swarmpy.placement_strategy"),
+        ("endpoint.mode", "deploy.endpoint_mode"),
         ("name", ""),
     ],
 )
