@@ -87,7 +87,7 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.user_port import GatewaySupervisor
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
 from swarmpy.model.seed import SEED_FILE
-from swarmpy.security.live import ReloadingIdentity
+from swarmpy.security.identity import ReloadingIdentity
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry

@@ -86,7 +86,7 @@ from swarmpy.model.node import Node
 from swarmpy.rpc.dial import SERVER, server_options
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.tls import live_server_credentials
-from swarmpy.security.live import ReloadingIdentity
+from swarmpy.security.identity import ReloadingIdentity
 
 STOP_GRACE_S: Final = 1.0
 

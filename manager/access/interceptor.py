@@ -11,7 +11,7 @@ from typing import Any, Final, NoReturn
 import grpc
 import grpc.aio
 
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.api.v1.access_pb2 import WhoAmIRequest
 from swarmpy.api.v1.control_pb2 import CheckSpecResponse
 from swarmpy.clock import Clock, next_poll_time_s

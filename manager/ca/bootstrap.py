@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 
 from swarmpy.addresses import Address
-from swarmpy.aio.sockets import accept_connection
+from swarmpy.aio.cancellation import accept_connection
 from swarmpy.aio.workarounds import abort
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from scripts.cluster.forks import ForkedProcess
-from swarmpy.aio.sockets import wait_readable
+from swarmpy.aio.cancellation import wait_readable
 
 
 @dataclass(frozen=True)

@@ -1,8 +1,9 @@
-"""Helpers for asyncio cancellation that coincides with a failure or with work that must not be interrupted."""
+"""Helpers that make cancellation safe: in retry loops, around work that must finish, in races, and on sockets."""
 
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
@@ -33,3 +34,43 @@ async def run_to_completion(work: Coroutine[Any, Any, T]) -> T:
     except asyncio.CancelledError:
         await asyncio.wait([task])
         raise
+
+
+async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
+    """Return the result of the coroutine that finishes first, or raise its exception, after cancelling the others.
+
+    If several finish at once, the earliest argument wins.
+    """
+    tasks = [asyncio.ensure_future(coroutine) for coroutine in coroutines]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    return next(task for task in tasks if task in done).result()
+
+
+async def accept_connection(listener: socket.socket) -> tuple[socket.socket, Any]:
+    """Return the next connection of a non-blocking listener, and the peer's address.
+
+    `loop.sock_accept` leaks a connection that arrives just as it is cancelled. This leaves it in the listen queue.
+    """
+    while True:
+        try:
+            sock, peer = listener.accept()
+        except BlockingIOError:
+            await wait_readable(listener.fileno())
+        else:
+            sock.setblocking(False)
+            return sock, peer
+
+
+async def wait_readable(descriptor: int) -> None:
+    """Wait without reading. `loop.sock_recv` can lose data when it is cancelled."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(descriptor)

@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 import grpc.aio
 
-from swarmpy.aio.sockets import accept_connection
+from swarmpy.aio.cancellation import accept_connection
 from swarmpy.buildkit.api.session_pb2 import BytesMessage
 from swarmpy.rpc.dial import unix_channel
 

@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from swarmpy.aio.sockets import wait_readable
+from swarmpy.aio.cancellation import wait_readable
 from swarmpy.client.contexts import SshHost
 from swarmpy.errors import Code, SwarmError, precondition
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from aiohttp import WSCloseCode, web
 from aiohttp.typedefs import Middleware
 
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.client import SwarmError
 from swarmpy.dashboard import auth
 from swarmpy.dashboard.actions import Action

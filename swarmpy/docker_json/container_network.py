@@ -19,7 +19,7 @@ from swarmpy.model.endpoints import Transport
 from swarmpy.model.network import BRIDGE, CONTAINER, PREDEFINED, derive_mac_address
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.states import enum_name
-from swarmpy.parsing.port_numbers import parse_port_range
+from swarmpy.parsing.ports import parse_port_range
 from swarmpy.template.optional_fields import FreeFormMapping
 
 _ANY_ADDRESS: Final = "0.0.0.0"

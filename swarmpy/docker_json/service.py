@@ -21,9 +21,12 @@ from swarmpy.docker_json.fragments import (
     to_nanoseconds,
     ulimits_document,
 )
-from swarmpy.docker_json.policies import policy_documents
-from swarmpy.docker_json.release_status import autoscaling_status_document, release_status_document
-from swarmpy.docker_json.routes import route_document
+from swarmpy.docker_json.service_extensions import (
+    autoscaling_status_document,
+    policy_documents,
+    release_status_document,
+    route_document,
+)
 from swarmpy.docker_json.timestamps import format_timestamp, format_timestamp_or_zero
 from swarmpy.model.job import Run
 from swarmpy.model.members import describe_wait

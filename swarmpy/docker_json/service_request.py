@@ -16,9 +16,12 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import INTERNAL_PUBLISH_MODE
 from swarmpy.docker_json.health_request import health_warnings, parse_healthcheck
 from swarmpy.docker_json.mount_request import parse_mount_entry
-from swarmpy.docker_json.policies import parse_autoscaling_document, parse_release_document
 from swarmpy.docker_json.privileges import ignored_privileges, with_privileges
-from swarmpy.docker_json.routes import parse_route_document
+from swarmpy.docker_json.service_extensions import (
+    parse_autoscaling_document,
+    parse_release_document,
+    parse_route_document,
+)
 from swarmpy.docker_json.spec_adjustments import adjust_spec
 from swarmpy.errors import invalid
 from swarmpy.model.constraints import normalize_preference

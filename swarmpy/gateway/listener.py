@@ -13,8 +13,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.aio.race import race
-from swarmpy.aio.sockets import accept_connection
+from swarmpy.aio.cancellation import accept_connection, race
 from swarmpy.gateway.connections import Connection, ConnectionTable, HandshakeQueue
 from swarmpy.gateway.protocol import GatewaySettings
 from swarmpy.gateway.tls_stream import READ_BYTES, TlsStream

@@ -14,7 +14,7 @@ import grpc.aio
 import msgspec
 
 from swarmpy import log as logging
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.bootstrap import startup
 from swarmpy.bootstrap.process import exclude_memory_from_core_dumps, run
 from swarmpy.client.paths import sockets

@@ -12,7 +12,7 @@ import grpc
 import grpc.aio
 from google.protobuf.descriptor import MethodDescriptor
 
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import node_pb2
 from swarmpy.client.user_transport import Metadata
 from swarmpy.errors import Code, SwarmError, invalid

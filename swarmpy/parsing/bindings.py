@@ -8,7 +8,7 @@ from typing import Final
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.container import PortBinding, RestartKind, RestartRule
 from swarmpy.model.endpoints import Transport
-from swarmpy.parsing.port_numbers import parse_port_range
+from swarmpy.parsing.ports import parse_port_range
 from swarmpy.units import is_whole_number
 
 _TRANSPORTS: Final = {"tcp": Transport.TCP, "udp": Transport.UDP}

@@ -1,4 +1,7 @@
-"""Published ports: `10.0.0.5:8080:8000/udp`, ranges, and `published=8080,target=8000,protocol=http,mode=host`."""
+"""Ports: numbers and ranges, published ports, and the ports of HTTP and TCP probes.
+
+A published port is `10.0.0.5:8080:8000/udp`, or `published=8080,target=8000,protocol=http,mode=host`.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from swarmpy.errors import invalid
 from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort, Transport
 from swarmpy.model.spec import PortSpec
 from swarmpy.model.states import enum_name
-from swarmpy.parsing.port_numbers import parse_port_number, parse_port_range
+from swarmpy.units import is_whole_number
 
 PROTOCOLS: Final[Mapping[str, tuple[Transport, AppProtocol]]] = {
     "tcp": (Transport.TCP, AppProtocol.TCP),
@@ -20,6 +23,8 @@ MODES: Final = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 PROXY_PROTOCOLS: Final = {"off": 0, "v1": 1, "v2": 2}
 _ANY_ADDRESSES: Final = ("::", "[::]")
 _OPTIONS: Final = ("target", "published", "protocol", "mode", "address", "name", "proxy-protocol")
+
+_MAX_PORT: Final = 65535
 
 
 def parse_publish(text: str) -> tuple[PortSpec, ...]:
@@ -116,6 +121,22 @@ def deduplicate_ports(ports: Iterable[PortSpec]) -> tuple[PortSpec, ...]:
     )
 
 
+def parse_port_range(text: str) -> range:
+    """Parse `8000` or `8000-8010` into a range of ports."""
+    first, dash, last = text.partition("-")
+    low = parse_port_number(first)
+    high = parse_port_number(last) if dash else low
+    if high < low:
+        raise invalid(f'invalid range "{text}": it ends before it starts')
+    return range(low, high + 1)
+
+
+def parse_port_number(text: str) -> int:
+    if not is_whole_number(text) or not 1 <= int(text) <= _MAX_PORT:
+        raise invalid(f'invalid port "{text}": a port is a number from 1 to {_MAX_PORT}')
+    return int(text)
+
+
 def parse_target(text: str) -> tuple[int, Transport]:
     """Parse an `--expose-rm` value, `8000` (TCP) or `8000/udp`, into `(target, transport)`."""
     number, slash, protocol = text.partition("/")
@@ -156,3 +177,27 @@ def _parse_short_syntax(head: str, text: str) -> dict[str, str]:
     if slash:
         options["protocol"] = protocol
     return options
+
+
+def parse_http_probe(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
+    """Parse an HTTP probe: `:8000/path`, or `/path` for the service's first port."""
+    if text.startswith("/"):
+        return ("HTTP", f":{_first_target_port(ports, text)}{text}")
+    port, slash, path = text.removeprefix(":").partition("/")
+    if not is_whole_number(port):
+        raise invalid(f'invalid HTTP probe "{text}": use /path or :PORT/path')
+    return ("HTTP", f":{port}{slash or '/'}{path}")
+
+
+def parse_tcp_probe(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
+    """Parse a TCP probe's target port, `8000` or `:8000`. Empty means the service's first port."""
+    port = text.removeprefix(":") or str(_first_target_port(ports, text))
+    if not is_whole_number(port):
+        raise invalid(f'invalid TCP probe "{text}": use a target port')
+    return ("TCP", f":{port}")
+
+
+def _first_target_port(ports: Sequence[PortSpec], text: str) -> int:
+    if not ports:
+        raise invalid(f'the probe "{text}" has no port and the service has none: use :PORT{text}, or publish a port')
+    return ports[0].target

@@ -17,7 +17,7 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from swarmpy.aio.sockets import accept_connection
+from swarmpy.aio.cancellation import accept_connection
 from swarmpy.buildkit import tunnel
 from swarmpy.buildkit.api import control_pb2, gateway_pb2, secrets_pb2, session_pb2, ssh_pb2
 from swarmpy.buildkit.api.control_pb2_grpc import ControlStub

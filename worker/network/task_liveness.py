@@ -21,7 +21,7 @@ import struct
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from swarmpy.aio.sockets import wait_readable
+from swarmpy.aio.cancellation import wait_readable
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.endpoints import Transport
 

@@ -9,8 +9,7 @@ from typing import Any, Final
 
 import grpc
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race, run_to_completion
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid

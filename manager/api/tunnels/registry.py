@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import tunnels_pb2 as pb
 from swarmpy.api.v1 import tunnels_pb2_grpc
 from swarmpy.errors import Code, SwarmError, not_found

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
+from swarmpy.aio.cancellation import accept_connection
 from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.aio.sockets import accept_connection
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.parsing.port_numbers import parse_port_number
+from swarmpy.parsing.ports import parse_port_number
 from swarmpy.reasons import Reason
 
 if TYPE_CHECKING:

@@ -33,7 +33,7 @@ from swarmpy.model.states import (
     VolumeAffinity,
 )
 from swarmpy.parsing.pairs import parse_labels
-from swarmpy.parsing.probes import parse_http_probe, parse_tcp_probe
+from swarmpy.parsing.ports import parse_http_probe, parse_tcp_probe
 
 S = TypeVar("S", bound=msgspec.Struct)
 

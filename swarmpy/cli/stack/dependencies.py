@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.cli.service.wait_many import ProgressLines
 from swarmpy.client.waiting import converge
 from swarmpy.errors import precondition

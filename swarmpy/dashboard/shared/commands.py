@@ -93,7 +93,7 @@ def serve(session: Session, url: str, root_digest: str, user_port: int, managers
     import signal
     import socket
 
-    from swarmpy.aio.race import race
+    from swarmpy.aio.cancellation import race
     from swarmpy.client import Client
     from swarmpy.clock import SystemClock
     from swarmpy.dashboard.shared.server import serve_shared

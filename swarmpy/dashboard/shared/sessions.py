@@ -10,7 +10,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.client import Client, Code, SwarmError
 from swarmpy.clock import Clock
 from swarmpy.dashboard.handlers import BrowserSession

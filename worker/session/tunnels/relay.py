@@ -12,7 +12,7 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from swarmpy.aio.race import race
+from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import containers_pb2, containers_pb2_grpc, dispatcher_pb2, tunnels_pb2_grpc
 from swarmpy.api.v1 import tunnels_pb2 as pb
 from swarmpy.errors import Code, SwarmError

@@ -12,9 +12,16 @@ from swarmpy.model.spec import DeviceMapping, PortSpec, Ulimit
 from swarmpy.model.states import RestartCondition
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import merge_env, parse_env, parse_labels, read_env_file
-from swarmpy.parsing.ports import deduplicate_ports, parse_expose, parse_publish, parse_target, protocol_name
+from swarmpy.parsing.ports import (
+    deduplicate_ports,
+    parse_expose,
+    parse_http_probe,
+    parse_publish,
+    parse_target,
+    parse_tcp_probe,
+    protocol_name,
+)
 from swarmpy.parsing.privileges import parse_device, parse_security_option
-from swarmpy.parsing.probes import parse_http_probe, parse_tcp_probe
 from swarmpy.parsing.ulimits import merge_ulimits, parse_ulimit
 
 UDP, HTTP, HOST = Transport.UDP, AppProtocol.HTTP, PublishMode.HOST

@@ -14,8 +14,7 @@ from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import peer_channel
 from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security import identity as identities
-from swarmpy.security.identity import Identity
-from swarmpy.security.live import ReloadingIdentity
+from swarmpy.security.identity import Identity, ReloadingIdentity
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.x509 import RootCaKeyPair, issue, new_csr_pem, new_key_pem, new_root
 

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from swarmpy.aio.sockets import accept_connection
+from swarmpy.aio.cancellation import accept_connection
 
 
 @pytest.fixture

@@ -1,0 +1,155 @@
+"""swarmpy's own fields in a service document: `Release`, `Autoscaling` and `Routes` in the spec, and their status."""
+
+from __future__ import annotations
+
+from swarmpy.docker_json.fields import JsonObject
+from swarmpy.docker_json.fragments import Document, to_nanoseconds
+from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.release import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_RELEASE, ReleasePolicy, UpdateHook
+from swarmpy.model.release_progress import promotion_time, release_stage, stable_version
+from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.route import RouteSpec
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import enum_name
+from swarmpy.parsing.routes import normalize_host, normalize_network, normalize_path, parse_scheme, parse_tls
+from swarmpy.template.optional_fields import OmitEmptyDocument
+
+
+def policy_documents(spec: ServiceSpec) -> Document:
+    """Return the `Release` and `Autoscaling` fields of a spec document, each only if the service uses it."""
+    documents: Document = {}
+    if spec.release != DEFAULT_RELEASE:
+        documents["Release"] = _release_document(spec.release)
+    if spec.autoscaling is not None:
+        documents["Autoscaling"] = _autoscaling_document(spec.autoscaling)
+    return documents
+
+
+def _release_document(policy: ReleasePolicy) -> Document:
+    hook = policy.before_update
+    return OmitEmptyDocument(
+        Deadline=to_nanoseconds(policy.deadline_s),
+        CanaryTasks=policy.canary_tasks,
+        CanaryRatio=policy.canary_ratio,
+        CanaryWeight=policy.canary_weight,
+        PromoteAfter=to_nanoseconds(policy.promote_after_s),
+        MaxErrorRatio=policy.max_error_ratio,
+        MaxLatency=to_nanoseconds(policy.max_latency_s),
+        BeforeUpdate=hook and {"Command": list(hook.command), "Timeout": to_nanoseconds(hook.timeout_s)},
+    )
+
+
+def parse_release_document(fields: JsonObject) -> ReleasePolicy:
+    hook = fields.get_object("BeforeUpdate")
+    timeout_s = hook.get_seconds("Timeout", DEFAULT_HOOK_TIMEOUT_S)
+    return ReleasePolicy(
+        deadline_s=fields.get_seconds("Deadline"),
+        canary_tasks=fields.get_int("CanaryTasks"),
+        canary_ratio=fields.get_float("CanaryRatio"),
+        canary_weight=fields.get_float("CanaryWeight"),
+        promote_after_s=fields.get_seconds("PromoteAfter"),
+        max_error_ratio=fields.get_float("MaxErrorRatio"),
+        max_latency_s=fields.get_seconds("MaxLatency"),
+        before_update=UpdateHook(command=hook.get_strings("Command"), timeout_s=timeout_s) if hook else None,
+    )
+
+
+def _autoscaling_document(policy: AutoscalingPolicy) -> Document:
+    return OmitEmptyDocument(
+        {
+            "MinReplicas": policy.min_replicas,
+            "MaxReplicas": policy.max_replicas,
+            "ScaleDownAfter": to_nanoseconds(policy.scale_down_after_s),
+        },
+        CPURatio=policy.cpu_ratio,
+        RequestsPerSecond=policy.requests_per_s,
+        Connections=policy.connections,
+        IdleAfter=to_nanoseconds(policy.idle_after_s),
+    )
+
+
+def parse_autoscaling_document(fields: JsonObject) -> AutoscalingPolicy | None:
+    """Parse `Autoscaling`. An empty object turns autoscaling off."""
+    if not fields:
+        return None
+    defaults = AutoscalingPolicy()
+    return AutoscalingPolicy(
+        min_replicas=fields.get_int("MinReplicas", defaults.min_replicas),
+        max_replicas=fields.get_int("MaxReplicas", defaults.max_replicas),
+        cpu_ratio=fields.get_float("CPURatio"),
+        requests_per_s=fields.get_float("RequestsPerSecond"),
+        connections=fields.get_int("Connections"),
+        idle_after_s=fields.get_seconds("IdleAfter"),
+        scale_down_after_s=fields.get_seconds("ScaleDownAfter", defaults.scale_down_after_s),
+    )
+
+
+def route_document(route: RouteSpec) -> Document:
+    return OmitEmptyDocument(
+        {"Host": route.host, "Path": route.path, "Port": route.port, "TLS": route.tls_setting},
+        StripPrefix=route.strip_prefix,
+        RedirectFrom=list(route.redirect_from),
+        Allow=list(route.allow),
+        BasicAuth=route.basic_auth,
+        HSTS=to_nanoseconds(route.hsts_s),
+        Timeout=to_nanoseconds(route.timeout_s),
+        Maintenance=route.maintenance,
+        Sticky=route.sticky,
+        Scheme="https" if route.backend_tls else "",
+        DisableHTTP2=not route.http2,
+        KeepRedirects=route.keep_redirects,
+    )
+
+
+def parse_route_document(row: JsonObject) -> RouteSpec:
+    return RouteSpec(
+        host=normalize_host(row.get_str("Host")),
+        path=normalize_path(row.get_str("Path")),
+        port=row.get_int("Port"),
+        **parse_tls(row.get_str("TLS") or "acme"),
+        strip_prefix=row.get_bool("StripPrefix"),
+        redirect_from=tuple(map(normalize_host, row.get_strings("RedirectFrom"))),
+        allow=tuple(map(normalize_network, row.get_strings("Allow"))),
+        basic_auth=row.get_str("BasicAuth"),
+        hsts_s=row.get_seconds("HSTS"),
+        timeout_s=row.get_seconds("Timeout"),
+        maintenance=row.get_bool("Maintenance"),
+        sticky=row.get_bool("Sticky"),
+        **parse_scheme(row.get_str("Scheme") or "http"),
+        http2=not row.get_bool("DisableHTTP2"),
+        keep_redirects=row.get_bool("KeepRedirects"),
+    )
+
+
+def release_status_document(service: Service) -> Document | None:
+    """Return the stage of the release in progress, and the latest verdict and hook run, which may be older."""
+    stage, analysis, hook = release_stage(service), service.analysis, service.hook_run
+    if stage is ReleaseStage.NONE and analysis is None and hook is None:
+        return None
+    return OmitEmptyDocument(
+        {"Stage": enum_name(stage), "StableVersion": stable_version(service)},
+        PromoteAt=format_timestamp(promotion_time(service) or 0.0),
+        RollbackReason=service.release.rollback_reason,
+        Analysis=analysis
+        and {"SpecVersion": analysis.spec_version, "Verdict": enum_name(analysis.verdict), "Message": analysis.message},
+        BeforeUpdate=hook
+        and OmitEmptyDocument(
+            {"SpecVersion": hook.spec_version, "State": enum_name(hook.state)},
+            Message=hook.message,
+            LastLines=list(hook.last_lines),
+        ),
+    )
+
+
+def autoscaling_status_document(service: Service) -> Document | None:
+    """Return the replica count in force, and the autoscaler's latest decision."""
+    if service.spec.autoscaling is None:
+        return None
+    decision = service.autoscaled
+    return OmitEmptyDocument(
+        {"Replicas": service.desired_replicas, "Idle": service.is_idle},
+        DecidedAt=decision and format_timestamp(decision.at),
+        Reason=decision and decision.reason,
+    )
