@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -30,6 +30,8 @@ from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.access.sso.http import send_request
 from swarmpy.manager.access.token_reaper import TokenReaper
+from swarmpy.manager.alerts.delivery import AlertDelivery
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
@@ -56,7 +58,7 @@ from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.hooks.loop import HookRunner
 from swarmpy.manager.leadership.consensus import LeaderTracker
-from swarmpy.manager.leadership.control_loops import ControlLoop, ControlLoopSupervisor
+from swarmpy.manager.leadership.control_loops import AuxiliaryLoops, ControlLoop, ControlLoopSupervisor
 from swarmpy.manager.leadership.initial_state import ClusterInitializer
 from swarmpy.manager.leadership.loop_failure import LoopFailureHandler
 from swarmpy.manager.leadership.stall_detector import RaftStallDetector
@@ -139,6 +141,7 @@ class Manager:
             self._store, settings.state_dir, identity.node_id, log_key, settings.node_key, clock, random_bytes
         )
         self._applied_bytes = 0
+        self._loop_failures: dict[AuxiliaryLoop, LoopFailure | None] = {}
         self._lag = EventLoopLagMonitor()
         self._channels = ChannelCache(self._live_identity.current)
         self._leader_tracker = LeaderTracker(self._store, self._raft.read_barrier, self._raft.status, self._address)
@@ -155,7 +158,7 @@ class Manager:
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
         )
-        self._alerts = self._create_alert_loop()
+        self._alerts, self._alert_delivery = self._create_alert_loops()
         self._broker = LogBroker(self._dispatcher, random_bytes)
         self._tunnels = TunnelRegistry(random_bytes)
         self._authority = CertificateAuthority(self._store, clock, random_bytes)
@@ -164,6 +167,7 @@ class Manager:
             self._store,
             identity.node_id,
             self._raft.status,
+            self._loop_failures,
             self._channels.get_raft_status,
             lambda: self._compaction.problem,
             lambda: self._leader_tracker.unreachable_reason,
@@ -184,16 +188,12 @@ class Manager:
             failure_handler.wait_for_disk_space,
         )
 
-    def _create_alert_loop(self) -> AlertLoop:
-        return AlertLoop(
-            self._store,
-            self._clock,
-            self._random_bytes,
-            HttpWebhookSender(os.environ),
-            self._stats.disk_ratios,
-            self._raft.read_barrier,
-            self._dispatcher.route_problems,
-            self._autoscaler.silent_nodes,
+    def _create_alert_loops(self) -> tuple[AlertLoop, AlertDelivery]:
+        store, clock, failures = self._store, self._clock, self._loop_failures
+        sources = (self._stats.disk_ratios, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
+        return (
+            AlertLoop(store, clock, self._random_bytes, *sources, failures),
+            AlertDelivery(store, clock, HttpWebhookSender(os.environ), self._raft.read_barrier, failures),
         )
 
     def _create_raft(self, config: RaftThreadConfig, sealer: StorageCipher) -> RaftThread:
@@ -233,7 +233,7 @@ class Manager:
                 group.create_task(self._lock.run())
                 group.create_task(FeatureLevelGuard(self._store, self._settings.feature_level).run())
                 group.create_task(self._compaction.run())
-                group.create_task(self._events.run())
+                group.create_task(self._supervise({AuxiliaryLoop.EVENT_HISTORY: lambda: self._events}).run())
                 group.create_task(
                     gc_tuning.scale_gc_threshold(lambda: len(self._dispatcher.connected_nodes()), self._clock)
                 )
@@ -308,31 +308,47 @@ class Manager:
         return self._scheduler
 
     def _create_loops(self) -> Mapping[str, ControlLoop]:
+        """Return the essential loops of a term. A failure of any of them transfers leadership."""
         store, clock, throttle = self._store, self._clock, self._dispatcher.reconnects.throttle
         self._scheduler = Scheduler(store, clock, throttle)
-        orders = AcmeOrders(store, clock, self._random_bytes, self._dispatcher)
         return {
             "dispatcher": self._dispatcher,
             "allocator": Allocator(store, clock),
-            "network keys": NetworkKeyRotator(store, clock, self._random_bytes),
             "scheduler": self._scheduler,
-            "rebalancer": Rebalancer(store, clock, self._scheduler.plan_moves),
             "orchestrator": Orchestrator(store, clock=clock, random_bytes=self._random_bytes, throttle=throttle),
-            "schedules": CronScheduler(store, clock),
-            "hooks": HookRunner(store, clock, self._random_bytes, partial(read_last_lines, store, self._broker)),
-            "enforcer": ConstraintEnforcer(store, throttle),
-            "stats": self._stats,
-            "autoscaler": self._autoscaler,
-            "release analysis": self._analyzer,
-            "reaper": TaskReaper(store),
-            "payload reaper": SecretAndConfigDataReaper(store, clock),
-            "token reaper": TokenReaper(store, clock),
-            "user port": UserPortMonitor(store, clock, self._channels.get_health),
-            "rotations": KeyRotationReconciler(store, clock, self._random_bytes),
-            "certificates": CertificateLoop(store, clock, self._random_bytes, orders),
-            "alerts": self._alerts,
             "members": MembershipReconciler(store, self._raft, clock, self._members_lock),
+            "auxiliary": self._create_auxiliary_loops(self._scheduler),
         }
+
+    def _create_auxiliary_loops(self, scheduler: Scheduler) -> AuxiliaryLoops:
+        store, clock, random_bytes, dispatcher = self._store, self._clock, self._random_bytes, self._dispatcher
+        last_lines = partial(read_last_lines, store, self._broker)
+        return self._supervise(
+            {
+                AuxiliaryLoop.NETWORK_KEYS: lambda: NetworkKeyRotator(store, clock, random_bytes),
+                AuxiliaryLoop.REBALANCER: lambda: Rebalancer(store, clock, scheduler.plan_moves),
+                AuxiliaryLoop.SCHEDULES: lambda: CronScheduler(store, clock),
+                AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
+                AuxiliaryLoop.ENFORCER: lambda: ConstraintEnforcer(store, dispatcher.reconnects.throttle),
+                AuxiliaryLoop.REAPER: lambda: TaskReaper(store),
+                AuxiliaryLoop.PAYLOAD_REAPER: lambda: SecretAndConfigDataReaper(store, clock),
+                AuxiliaryLoop.TOKEN_REAPER: lambda: TokenReaper(store, clock),
+                AuxiliaryLoop.USER_PORT: lambda: UserPortMonitor(store, clock, self._channels.get_health),
+                AuxiliaryLoop.ROTATIONS: lambda: KeyRotationReconciler(store, clock, random_bytes),
+                AuxiliaryLoop.CERTIFICATES: lambda: CertificateLoop(
+                    store, clock, random_bytes, AcmeOrders(store, clock, random_bytes, dispatcher)
+                ),
+                # The servers hold on to these, so they are reused, and reset themselves when they stop.
+                AuxiliaryLoop.STATS: lambda: self._stats,
+                AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,
+                AuxiliaryLoop.RELEASE_ANALYSIS: lambda: self._analyzer,
+                AuxiliaryLoop.ALERTS: lambda: self._alerts,
+                AuxiliaryLoop.ALERT_DELIVERY: lambda: self._alert_delivery,
+            }
+        )
+
+    def _supervise(self, loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]) -> AuxiliaryLoops:
+        return AuxiliaryLoops(loops, self._loop_failures, self._settings.identity.node_id, self._clock)
 
     def _create_servers(self) -> GrpcServers:
         http, sessions = partial(send_request, os.environ), SessionWriter(self._store, self._audit, self._forwarder)
@@ -359,6 +375,7 @@ class Manager:
             events=self._events,
             stats=self._stats,
             alerts=self._alerts,
+            alert_delivery=self._alert_delivery,
             autoscaler=self._autoscaler,
             analyzer=self._analyzer,
             require_scheduler=self._require_scheduler,

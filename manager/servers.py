@@ -36,6 +36,7 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
+from swarmpy.manager.alerts.delivery import AlertDelivery
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.analysis.loop import ReleaseAnalyzer
@@ -122,6 +123,7 @@ class GrpcServers:
     events: EventHistory
     stats: ClusterStats
     alerts: AlertLoop
+    alert_delivery: AlertDelivery
     autoscaler: Autoscaler
     analyzer: ReleaseAnalyzer
     require_scheduler: Callable[[], Scheduler]
@@ -223,13 +225,11 @@ class GrpcServers:
             self._demotion_blocker,
             self.require_scheduler,
             DnsQueryRelay(self.dispatcher, self.store, self.random_bytes).query,
-            self.stats.disk_ratios,
-            self.dispatcher.route_problems,
-            self.autoscaler.silent_nodes,
+            self.alerts.list_issues,
         )
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self.stats, self.api_store), server)
-        sender, last_outcome = HttpWebhookSender(os.environ), self.alerts.last_outcome
+        sender, last_outcome = HttpWebhookSender(os.environ), self.alert_delivery.last_outcome
         alerts = AlertsServicer(self.api_store, self.clock, self.random_bytes, sender, last_outcome)
         alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)
         users = AccessServicer(self.api_store, self.clock, self.random_bytes)

@@ -40,6 +40,7 @@ RECOVERY_S: Final = 3.0
 STOP_TIMEOUT_S: Final = 3.0
 HANG_TIMEOUT_S: Final = 30.0
 """A gateway that does not read its input for this long is restarted."""
+_EXPECTED: Final = (OSError, SwarmError, ValueError)
 
 
 class GatewaySupervisor:
@@ -84,9 +85,9 @@ class GatewaySupervisor:
                     while self._cluster_serving(port) is not None:
                         with contextlib.suppress(CompactedError):  # start over with the whole state
                             await self._send_updates(pipe, port)
-            except (OSError, SwarmError, ValueError) as error:
+            except Exception as error:  # boundary: reported as a cluster issue, on followers too
                 if (problem := _describe(error)) != self._problem:
-                    log.error("user_port_failed", port=port, reason=problem)
+                    log.error("user_port_failed", port=port, reason=problem, exc_info=not isinstance(error, _EXPECTED))
                 self._problem = problem
                 await self._clock.sleep(RESTART_DELAY_S)
 
@@ -171,7 +172,9 @@ class GatewaySupervisor:
 def _describe(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "the gateway process stopped responding"
-    return "the gateway process exited" if isinstance(error, ConnectionError) else str(error)
+    if isinstance(error, ConnectionError):
+        return "the gateway process exited"
+    return str(error) if isinstance(error, _EXPECTED) else f"the manager failed with {type(error).__name__}"
 
 
 async def _reap(process: asyncio.subprocess.Process) -> None:

@@ -39,14 +39,15 @@ class UserPortMonitor:
 
     async def run(self) -> None:
         while True:
-            view = self._store.view()
-            is_open = bool(cluster_spec(view).access.port)
-            nodes = tuple(view.find(NODES, "group", MANAGERS))
-            problems = await asyncio.gather(*map(self._query, nodes)) if is_open else [""] * len(nodes)
-            for node, problem in zip(nodes, problems, strict=True):
-                if problem != node.user_port_problem:
-                    await self._store.update(partial(_set_problem, node.id, problem))
+            async with asyncio.TaskGroup() as group:
+                for node in self._store.view().find(NODES, "group", MANAGERS):
+                    group.create_task(self._check(node))
             await self._clock.sleep(INTERVAL_S)
+
+    async def _check(self, node: Node) -> None:
+        problem = await self._query(node) if cluster_spec(self._store.view()).access.port else ""
+        if problem != node.user_port_problem:
+            await self._store.update(partial(_set_problem, node.id, problem))
 
     async def _query(self, node: Node) -> str:
         if node.manager is None:

@@ -1,7 +1,8 @@
-"""Delivery to one receiver: its queued messages in order, or its heartbeats."""
+"""Delivery to each receiver: its queued messages in order, or its heartbeats."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -12,12 +13,13 @@ import structlog
 from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
 from swarmpy.manager.alerts.messages import WebhookMessage, alert_message
 from swarmpy.manager.alerts.policy import next_to_send
 from swarmpy.manager.alerts.urls import unseal_url
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import ALERTS
+from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
@@ -32,11 +34,68 @@ SLACK_INTERVAL_S: Final = 1.0
 _log = structlog.get_logger()
 
 
+class AlertDelivery:
+    """The control loop that runs an `AlertSender` for each receiver. It can be run again.
+
+    It is separate from the alert loop so that it can deliver the alert about that loop's failure.
+
+    Args:
+        read_barrier: returns once a quorum has confirmed the leader; raises SwarmError otherwise.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        sender: WebhookSender,
+        read_barrier: Callable[[], Awaitable[None]],
+        loop_failures: LoopFailures,
+    ) -> None:
+        self._store, self._clock, self._sender = store, clock, sender
+        self._read_barrier, self._loop_failures = read_barrier, loop_failures
+        self._senders: dict[str, tuple[AlertSender, asyncio.Task[None]]] = {}
+
+    def last_outcome(self, receiver_id: str) -> tuple[float, str]:
+        """Return the time of a receiver's last successful delivery and its last error, since this loop started."""
+        if receiver_id not in self._senders:
+            return 0.0, ""
+        sender, _ = self._senders[receiver_id]
+        return sender.last_success_at, sender.last_error
+
+    async def run(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    with self._store.watch(ALERT_RECEIVERS) as watch:
+                        self._sync_senders(group)
+                        await watch.wait()
+        finally:
+            self._senders.clear()
+
+    def _sync_senders(self, group: asyncio.TaskGroup) -> None:
+        receivers = {receiver.id: receiver for receiver in self._store.view().all(ALERT_RECEIVERS)}
+        for removed in self._senders.keys() - receivers.keys():
+            _, task = self._senders.pop(removed)
+            task.cancel()
+        for added in receivers.keys() - self._senders.keys():
+            sender = AlertSender(receivers[added], self._store, self._clock, self._sender, self._check_health)
+            self._senders[added] = (sender, group.create_task(sender.run()))
+
+    async def _check_health(self) -> None:
+        for loop in (AuxiliaryLoop.ALERTS, AuxiliaryLoop.ALERT_DELIVERY):
+            if (failure := self._loop_failures.get(loop)) is not None and failure.count > 1:
+                raise WebhookDeliveryError(f"not sent, because the {loop.label} loop keeps failing")
+        try:
+            await self._read_barrier()
+        except SwarmError as error:
+            raise WebhookDeliveryError(f"no quorum: {error.message}") from error
+
+
 class AlertSender:
     """Sends to one receiver, one request at a time, and remembers the last outcome.
 
     Args:
-        read_barrier: returns once a quorum has confirmed the leader; raises SwarmError otherwise.
+        check_health: raises WebhookDeliveryError if the cluster may be unable to alert, which withholds a heartbeat.
     """
 
     def __init__(
@@ -45,10 +104,10 @@ class AlertSender:
         store: Store,
         clock: Clock,
         sender: WebhookSender,
-        read_barrier: Callable[[], Awaitable[None]],
+        check_health: Callable[[], Awaitable[None]],
     ) -> None:
         self._receiver, self._store, self._clock = receiver, store, clock
-        self._sender, self._read_barrier = sender, read_barrier
+        self._sender, self._check_health = sender, check_health
         self.last_success_at = 0.0
         self.last_error = ""
 
@@ -69,10 +128,7 @@ class AlertSender:
                 failures += 1
 
     async def _send_heartbeat(self) -> None:
-        try:
-            await self._read_barrier()
-        except SwarmError as error:
-            raise WebhookDeliveryError(f"no quorum: {error.message}") from error
+        await self._check_health()
         await self._send(None)
         await self._clock.sleep(HEARTBEAT_INTERVAL_S)
 

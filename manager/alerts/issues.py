@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from swarmpy.manager.alerts import advice
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
@@ -16,7 +17,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import awaited_action
+from swarmpy.model.release_progress import awaited_action, awaits_hook
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.service import Service
@@ -69,6 +70,7 @@ def find_issues(
     now: float,
     route_problems: Mapping[str, Sequence[str]] | None = None,
     silent_nodes: Mapping[str, float] | None = None,
+    loop_failures: LoopFailures | None = None,
 ) -> DetectedIssues:
     """Return the cluster's issues, in one pass over its nodes, services and tasks.
 
@@ -77,8 +79,10 @@ def find_issues(
         now: the Unix time.
         route_problems: the problems of each node that has reported on its routes, by node id.
         silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
+        loop_failures: the state of this manager's auxiliary loops.
     """
-    findings = DetectedIssues()
+    loops = loop_failures or {}
+    findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
     down = {node.id: node for node in view.all(NODES) if node.state is NodeState.DOWN}
     for node in view.all(NODES):
         _record(findings, "node", node, _check_node(view, node, disk_usage.get(node.id), now))
@@ -95,6 +99,7 @@ def find_issues(
         if is_hook_job(service.name):  # its failure is that of its service's update
             continue
         _record(findings, "service", service, _check_data(view, service))
+        _record(findings, "service", service, _check_awaited_loop(service, loops))
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(view, service, has_edge, now))
         if service.spec.mode.kind.is_job:
@@ -214,6 +219,20 @@ def _check_data(view: StoreView, service: Service) -> _Checks:
     if claims := data_left_behind(view, service.name):
         summary, found = "has left data behind on another node", advice.for_data_left_behind(service, claims)
         yield _IssueDetails(Condition.DATA_LEFT_BEHIND, Severity.WARNING, summary, found, claims[0].left_at)
+
+
+def _check_awaited_loop(service: Service, failures: LoopFailures) -> _Checks:
+    """Report a service that a failing loop holds up, since a user with a role on its stack sees no node's issues."""
+    for loop, is_needed, summary in (
+        (AuxiliaryLoop.AUTOSCALER, service.is_idle, "is idle, and may not start for its clients"),
+        (AuxiliaryLoop.HOOKS, awaits_hook(service), "has an update that waits for its before-update command"),
+        (AuxiliaryLoop.SCHEDULES, service.spec.mode.schedule is not None, "may miss its scheduled runs"),
+    ):
+        if is_needed and (failure := failures.get(loop)) is not None:
+            cause = f"the leader's {loop.label} loop is failing"
+            found = advice.IssueAdvice(cause, "have an admin run `swarmpy alert issues`, which reports that loop")
+            yield _IssueDetails(Condition.CONTROL_LOOP_AWAITED, Severity.WARNING, summary, found, failure.since)
+            return
 
 
 def _check_routes(view: StoreView, service: Service, has_edge: bool, now: float) -> _Checks:

@@ -12,6 +12,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
 from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
 from swarmpy.manager.policy.release_traffic import is_under_analysis
@@ -22,7 +23,13 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_canary, is_withheld, stable_version
+from swarmpy.model.release_progress import (
+    is_canary,
+    is_held_for_verdict,
+    is_withheld,
+    pending_message,
+    stable_version,
+)
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
 from swarmpy.model.stats import StatsPoint, Usage
@@ -33,6 +40,7 @@ log = structlog.get_logger()
 
 _DECODER: Final = msgspec.msgpack.Decoder(VersionReport)
 _NO_COUNTS: Final = VersionCounts("", 0)
+_WITHDRAWN: Final = "the release analysis failed on the leader, so the update waits for a new verdict"
 # A stored verdict gives way only to a stronger one, so that it neither flaps nor goes back under a new leader.
 _STRENGTH: Final = (
     AnalysisVerdict.PENDING,
@@ -87,11 +95,22 @@ class ReleaseAnalyzer:
                 release.old = add_counts(release.old, row)
 
     async def run(self) -> None:
-        """Judge releases until cancelled."""
+        """Judge releases until cancelled. It can be run again."""
         try:
             await keep_watching("release analysis", self._store, self._follow, SERVICES)
+        except Exception as error:
+            await self._withdraw_verdicts(error)
+            raise
         finally:
             self._releases.clear()
+
+    async def _withdraw_verdicts(self, failure: Exception) -> None:
+        """Make the updates that depend on a verdict wait for a new one, since nothing watches their requests now."""
+        services = [service.id for service in self._store.view().all(SERVICES) if _should_withdraw(service)]
+        try:
+            await self._store.update_each(services, partial(_withdraw_verdict, now=self._clock.now()))
+        except SwarmError as error:
+            raise ExceptionGroup("the analysis failed, and so did its last write", [failure, error]) from None
 
     async def _follow(self, watch: Watch) -> None:
         self._releases.clear()
@@ -165,4 +184,15 @@ def _store_verdict(service_id: str, analysis: Analysis, tx: Transaction) -> None
     service = tx.get(SERVICES, service_id)
     is_current = service is not None and service.spec_version == analysis.spec_version
     if service is not None and is_current and is_under_analysis(service) and _is_stronger(analysis.verdict, service):
+        tx.update(SERVICES, msgspec.structs.replace(service, analysis=analysis))
+
+
+def _should_withdraw(service: Service) -> bool:
+    has_failed = service.analysis_verdict is AnalysisVerdict.FAILED
+    return is_held_for_verdict(service) and not has_failed and not pending_message(service)
+
+
+def _withdraw_verdict(tx: Transaction, service_id: str, *, now: float) -> None:
+    if (service := tx.get(SERVICES, service_id)) is not None and _should_withdraw(service):
+        analysis = Analysis(service.spec_version, AnalysisVerdict.PENDING, _WITHDRAWN, now)
         tx.update(SERVICES, msgspec.structs.replace(service, analysis=analysis))

@@ -60,15 +60,18 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         self._watch: Watch | None = None
 
     async def run(self) -> None:
-        """Record events until cancelled."""
+        """Record events until cancelled. It can be run again, and then reports a gap."""
         while True:
             # Replayed log entries are skipped: a removal has no timestamp, so it would be dated to the replay.
             await self._catch_up()
             with self._store.watch(CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS) as watch:
                 self._watch, self._recording_since = watch, self._clock.now()
-                while self._watch is not None:
-                    await watch.wait()
-                    self._record_pending()
+                try:
+                    while self._watch is not None:
+                        await watch.wait()
+                        self._record_pending()
+                finally:
+                    self._watch = None
 
     async def ListEvents(self, request: pb.ListEventsRequest, context: Any) -> pb.ListEventsResponse:
         await self._read_barrier()

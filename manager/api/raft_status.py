@@ -12,6 +12,7 @@ import structlog
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import SwarmError
+from swarmpy.manager.alerts.failed_loops import LoopFailures
 from swarmpy.manager.raft.types import PeerStatus, RaftRole, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
@@ -45,12 +46,14 @@ class RaftStatusReporter:
         store: Store,
         node_id: str,
         status: Callable[[], RaftStatus],
+        loop_failures: LoopFailures,
         query: RaftStatusQuery | None = None,
         snapshot_problem: Callable[[], str] = str,
         unreachable_reason: Callable[[], str] = str,
     ) -> None:
         self._store, self._node_id, self._status, self._query = store, node_id, status, query
         self._snapshot_problem, self._unreachable_reason = snapshot_problem, unreachable_reason
+        self._loop_failures = loop_failures
 
     @property
     def term(self) -> int:
@@ -78,6 +81,7 @@ class RaftStatusReporter:
             snapshot_index=status.snapshot.index,
             log_full=status.log_full or "",
             snapshot_problem=self._snapshot_problem(),
+            failing_loops=", ".join(sorted(loop.label for loop, failure in self._loop_failures.items() if failure)),
             feature_level=cluster.feature_level if (cluster := find_cluster(self._store.view())) else 0,
         )
         if status.role is RaftRole.LEADER:
@@ -99,6 +103,8 @@ class RaftStatusReporter:
             response.problem = f"the manager at {response.leader_addr} is no longer the leader"
             return False
         response.members.extend(leader_status.members)
+        failing = {*response.failing_loops.split(", "), *leader_status.failing_loops.split(", ")} - {""}
+        response.failing_loops = ", ".join(sorted(failing))
         return True
 
 

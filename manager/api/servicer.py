@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, Protocol, cast
@@ -16,7 +16,6 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.advice import issue_for
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
-from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi, without_data
@@ -42,6 +41,7 @@ from swarmpy.model.access import Role
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.secret import Secret, SecretSpec
@@ -84,13 +84,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         demotion_blocker: DemotionCheck,
         scheduler: Callable[[], SchedulerQueries],
         query_dns: DnsQuery,
-        disk_usage: Callable[[], Mapping[str, float]],
-        route_problems: Callable[[], Mapping[str, Sequence[str]]],
-        silent_nodes: Callable[[], Mapping[str, float]],
+        list_issues: Callable[[], list[ClusterIssue]],
     ) -> None:
-        """`query_dns` sends a DNS query to a task's name server. For the last three, see `find_issues`."""
-        self._disk_usage, self._route_problems, self._silent_nodes = disk_usage, route_problems, silent_nodes
-        self._scheduler, self._query_dns = scheduler, query_dns
+        self._scheduler, self._query_dns, self._list_issues = scheduler, query_dns, list_issues
         self._store, self._clock = store, clock
         self._broker = broker
         self._join_addr = join_addr
@@ -357,10 +353,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.AskNameServerResponse(answer=answer, server=server)
 
     async def ListIssues(self, request: pb.ListIssuesRequest, context: Any) -> pb.ListIssuesResponse:
-        view = self._store.view()
-        issues = find_issues(
-            unfiltered(view), self._disk_usage(), self._clock.now(), self._route_problems(), self._silent_nodes()
-        ).issues
+        view, issues = self._store.view(), self._list_issues()
         if not current_caller().may(Role.VIEWER, ""):  # a node's issue may name the ports and routes of any stack
             issues = [issue for issue in issues if view.get(SERVICES, issue.object_id)]
         issues = [issue_for(current_caller(), one, view.get(SERVICES, one.object_id)) for one in issues[:MAX_ISSUES]]

@@ -1,18 +1,31 @@
-"""Supervisor of the control loops, which run only on the leader and start and stop together."""
+"""Supervision of the control loops.
+
+An essential loop, such as the scheduler, shares its fate with the term: if it fails, all loops stop and another manager
+takes over (`ControlLoopSupervisor`). That does not help against a bug that depends on stored data, which fails on every
+leader. So each loop that scheduling can do without is auxiliary, and is restarted on its own (`AuxiliaryLoops`).
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Protocol
+from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.aio.exception_groups import leaf_exceptions
+from swarmpy.aio.exception_groups import leaf_exceptions, most_severe_exception
+from swarmpy.backoff import exponential_s
+from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.raft.types import LeadershipStatus
 
 log = structlog.get_logger()
+
+FIRST_RESTART_DELAY_S: Final = 1.0
+MAX_RESTART_DELAY_S: Final = 30.0
+RECOVERY_S: Final = 360.0
+"""How long a loop must run before its failure is over. The release analysis can take five minutes to reach a bug."""
 
 
 class ControlLoop(Protocol):
@@ -28,8 +41,8 @@ async def _return_false() -> bool:
 class ControlLoopSupervisor:
     """Starts the control loops when this manager becomes leader and stops them when it loses leadership.
 
-    If one loop fails, all are stopped and leadership is transferred. If no other manager can take over, the failure is
-    raised, unless `wait` asks for a retry.
+    If one of them fails, all are stopped and leadership is transferred. If no other manager can take over, the
+    failure is raised, unless `wait` asks for a retry.
 
     Args:
         prepare: runs to completion before the loops, each time leadership is gained.
@@ -100,20 +113,84 @@ class ControlLoopSupervisor:
                 task.cancel()
 
 
+class AuxiliaryLoops:
+    """Runs loops side by side, and restarts each with backoff when it fails. It never fails itself.
+
+    Args:
+        loops: returns the loop to run, for each start. A loop that is reused must reset its state when `run` ends.
+        failures: kept current for these loops while they run; see `LoopFailures`.
+    """
+
+    def __init__(
+        self,
+        loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]],
+        failures: dict[AuxiliaryLoop, LoopFailure | None],
+        node_id: str,
+        clock: Clock,
+    ) -> None:
+        self._loops, self._failures, self._node_id, self._clock = loops, failures, node_id, clock
+
+    async def run(self) -> None:
+        self._failures |= dict.fromkeys(self._loops)
+        try:
+            async with asyncio.TaskGroup() as group:
+                for loop in self._loops:
+                    group.create_task(self._keep_running(loop))
+        finally:
+            for loop in self._loops:
+                self._failures.pop(loop, None)
+
+    async def _keep_running(self, loop: AuxiliaryLoop) -> None:
+        while True:
+            error = await self._run_until_failure(loop)
+            _log_failure(loop.label, error)
+            before = self._failures.get(loop)
+            since, count = (self._clock.now(), 0) if before is None else (before.since, before.count)
+            self._failures[loop] = LoopFailure(self._node_id, since, count + 1, _describe(error))
+            await self._clock.sleep(exponential_s(count, base_s=FIRST_RESTART_DELAY_S, cap_s=MAX_RESTART_DELAY_S))
+
+    async def _run_until_failure(self, loop: AuxiliaryLoop) -> Exception:
+        # In a task of its own: a loop that fails while it is being cancelled would swallow this task's cancellation.
+        async with asyncio.TaskGroup() as group:
+            attempt = group.create_task(_catch_failure(self._loops[loop]))
+            await wait_with_timeout(self._clock, RECOVERY_S, asyncio.wait([attempt]))
+            if not attempt.done() and self._failures.pop(loop, None) is not None:
+                log.info("loop_recovered", loop=loop.label)
+        return AssertionError("the loop cancelled itself") if attempt.cancelled() else attempt.result()
+
+
+async def _catch_failure(create: Callable[[], ControlLoop]) -> Exception:
+    try:
+        await create().run()
+    except Exception as error:  # noqa: BLE001  # boundary: the caller logs and reports it
+        return error
+    return AssertionError("the loop returned: it must run until it is cancelled")
+
+
+def _describe(error: Exception) -> str:
+    """Describe a failure for viewers and webhooks. The text of an unexpected exception could quote a secret."""
+    cause = most_severe_exception(error)
+    return f'"{cause.message}"' if isinstance(cause, SwarmError) and _is_write_failure(cause) else type(cause).__name__
+
+
 async def _run_loop(name: str, loop: ControlLoop) -> None:
     """Run a loop so that its failure is logged under its name before it brings the others down."""
     try:
         await loop.run()
     except Exception as error:
-        if all(map(_is_write_failure, leaf_exceptions(error))):
-            log.info("loop_write_failed", loop=name, reason=str(error))
-        else:
-            log.error("loop_failed", loop=name, exc_info=error)
+        _log_failure(name, error)
         if isinstance(error, SwarmError) and error.code is not Code.CORRUPT:
             # A loop's error does not mean that this manager is misconfigured, so the process may be restarted.
             raise SwarmError(Code.INTERNAL, f"the {name} loop failed: {error.message}") from error
         raise
     raise AssertionError(f"the {name} loop returned: it must run until it is cancelled")
+
+
+def _log_failure(name: str, error: Exception) -> None:
+    if all(map(_is_write_failure, leaf_exceptions(error))):
+        log.info("loop_write_failed", loop=name, reason=str(error))
+    else:
+        log.error("loop_failed", loop=name, exc_info=error)
 
 
 def _is_write_failure(error: BaseException) -> bool:

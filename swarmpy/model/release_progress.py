@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
@@ -119,11 +120,25 @@ def promotion_time(service: Service) -> float | None:
     return release.since + after_s if after_s and is_running else None
 
 
+def is_held_for_verdict(service: Service) -> bool:
+    """Return whether the release is in a stage that it leaves on its own only with a verdict."""
+    stage = release_stage(service)
+    return service.spec.release.has_limits and (stage.has_canaries or stage is ReleaseStage.FIRST_BATCH)
+
+
+def pending_message(service: Service) -> str:
+    """Return why the release waits for a verdict, if that is because the analysis failed."""
+    analysis = service.analysis
+    if analysis is None or analysis.spec_version != service.spec_version or not is_held_for_verdict(service):
+        return ""
+    return analysis.message if analysis.verdict is AnalysisVerdict.PENDING else ""
+
+
 def describe_release(service: Service) -> str:
     """Return one line on the stage of the release in progress; empty if there is none."""
     number, stable, policy = service.spec_version, service.release.stable_version, service.spec.release
     promotion = f"after {format_duration(policy.promote_after_s)}" if policy.promote_after_s else "by hand"
-    return {
+    stage = {
         ReleaseStage.NONE: "",
         ReleaseStage.HOOK: f"running the before-update command of version {number}",
         ReleaseStage.CANARY: f"starting the canaries of version {number} next to version {stable}",
@@ -132,3 +147,4 @@ def describe_release(service: Service) -> str:
         ReleaseStage.FIRST_BATCH: f"comparing the first tasks of version {number} with version {stable}",
         ReleaseStage.ROLLING: f"rolling out version {number}",
     }[release_stage(service)]
+    return f"{stage}; {pending}" if (pending := pending_message(service)) else stage

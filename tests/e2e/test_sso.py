@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import socket
+import subprocess
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 from types import SimpleNamespace
@@ -192,3 +193,25 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
         await expect(page).to_have_title("Sign in · swarmpy")
     await admin.get_by_role("button", name="Sign out").click()
     await expect(admin).to_have_title("Sign in · swarmpy")
+
+
+async def test_the_first_request_to_an_issuer_imports_aiohttp_off_the_event_loop():
+    script = """
+import asyncio, contextlib, sys, threading
+from swarmpy.errors import SwarmError
+from swarmpy.manager.access.sso.http import IssuerRequest, send_request
+
+class Finder:
+    def find_spec(self, name, path, target=None):
+        if name == "aiohttp":
+            print("main" if threading.current_thread() is threading.main_thread() else "other")
+
+sys.meta_path.insert(0, Finder())
+with contextlib.suppress(SwarmError):
+    asyncio.run(send_request({}, IssuerRequest(sys.argv[1], "")))
+"""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        command = [sys.executable, "-c", script, url]
+        assert await asyncio.to_thread(subprocess.check_output, command, text=True, timeout=60) == "other\n"

@@ -13,6 +13,7 @@ import pytest
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.store.store import Store
@@ -125,10 +126,10 @@ def control_servicer(
     def unavailable(*args: Any) -> Any:
         raise SwarmError(Code.UNAVAILABLE, "this manager has no scheduler and no workers")
 
-    status = RaftStatusReporter(store, node_id, no_logs)
+    status = RaftStatusReporter(store, node_id, no_logs, {})
     parts = (no_logs, JOIN_ADDRESS, status, reason_manager_is_needed, unavailable, unavailable)
     return ControlServicer(
-        api_store, clock, random_bytes, *parts, disk_usage=dict, route_problems=dict, silent_nodes=dict
+        api_store, clock, random_bytes, *parts, lambda: find_issues(store.view(), {}, clock.now()).issues
     )
 
 

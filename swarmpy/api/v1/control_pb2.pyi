@@ -2614,6 +2614,7 @@ class GetConsensusResponse(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     SNAPSHOT_PROBLEM_FIELD_NUMBER: _builtins.int
+    FAILING_LOOPS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     member_id: _builtins.int
     role: _builtins.str
@@ -2637,6 +2638,8 @@ class GetConsensusResponse(_message.Message):
     """why the leader's view is unavailable; empty if it is available"""
     snapshot_problem: _builtins.str
     """why this manager's last snapshot failed; empty if it succeeded"""
+    failing_loops: _builtins.str
+    """the failing control loops of this manager and the leader, separated by commas"""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConsensusMember]: ...
     def __init__(
@@ -2661,10 +2664,11 @@ class GetConsensusResponse(_message.Message):
         feature_level: _builtins.int = ...,
         problem: _builtins.str = ...,
         snapshot_problem: _builtins.str = ...,
+        failing_loops: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_addr", b"leader_addr", "leader_id", b"leader_id", "log_bytes", b"log_bytes", "log_full", b"log_full", "log_segments", b"log_segments", "member_id", b"member_id", "members", b"members", "node_id", b"node_id", "problem", b"problem", "role", b"role", "snapshot_bytes", b"snapshot_bytes", "snapshot_index", b"snapshot_index", "snapshot_problem", b"snapshot_problem", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "failing_loops", b"failing_loops", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_addr", b"leader_addr", "leader_id", b"leader_id", "log_bytes", b"log_bytes", "log_full", b"log_full", "log_segments", b"log_segments", "member_id", b"member_id", "members", b"members", "node_id", b"node_id", "problem", b"problem", "role", b"role", "snapshot_bytes", b"snapshot_bytes", "snapshot_index", b"snapshot_index", "snapshot_problem", b"snapshot_problem", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -73,6 +73,8 @@ def _summary_fields(found: Consensus) -> list[tuple[str, str]]:
         lines.append(("Writes refused", found.log_full))
     if found.snapshot_problem:
         lines.append(("Snapshot failed", found.snapshot_problem))
+    if found.failing_loops:
+        lines.append(("Failing loops", f"{found.failing_loops}; see `swarmpy alert issues`"))
     if found.problem:
         lines.append(("Problem", found.problem))
     return lines

@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import json
 import os
-from contextlib import asynccontextmanager
 
 import pytest
 from msgspec.structs import replace
@@ -14,9 +13,12 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.alerts.delivery import AlertDelivery
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError
 from swarmpy.manager.api.alerts import AlertsServicer
+from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS, CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.model import features
 from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, MAX_RECEIVERS
@@ -27,6 +29,7 @@ from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
+from tests.support.cluster import run_control_loops
 from tests.support.store import FakeProposer, put, running_store
 
 URL = "http://127.0.0.1/secret-token"
@@ -40,8 +43,10 @@ class Rig:
     def __init__(self, store, log):
         self.store, self.log, self.clock = store, log, FakeClock()
         self.attempts, self.failures, self.hanging, self.disks, self.has_quorum = [], [], set(), {}, True
-        self.loop = AlertLoop(store, self.clock, os.urandom, self, lambda: self.disks, self._read_barrier)
-        self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.loop.last_outcome)
+        self.loops = {}
+        self.loop = AlertLoop(store, self.clock, os.urandom, lambda: self.disks, dict, dict, self.loops)
+        self.delivery = AlertDelivery(store, self.clock, self, self._read_barrier, self.loops)
+        self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.delivery.last_outcome)
 
     async def send(self, url, message):
         self.attempts.append((self.clock.monotonic(), url, message and json.loads(message.body)))
@@ -68,13 +73,9 @@ class Rig:
         await put(self.store, NODES, node)
         await self.clock.advance(for_s)
 
-    @asynccontextmanager
-    async def leading(self):
-        async with asyncio.TaskGroup() as group:
-            task = group.create_task(self.loop.run())
-            await settle()
-            yield
-            task.cancel()
+    def leading(self):
+        loops = {AuxiliaryLoop.ALERTS: lambda: self.loop, AuxiliaryLoop.ALERT_DELIVERY: lambda: self.delivery}
+        return run_control_loops(AuxiliaryLoops(loops, self.loops, "n1", self.clock))
 
 
 @pytest.fixture
@@ -279,3 +280,40 @@ async def test_nothing_is_stored_while_a_manager_is_too_old(rig):
     with pytest.raises(SwarmError, match="upgrade all managers"):
         await rig.add()
     assert not rig.store.view().all(ALERT_RECEIVERS)
+
+
+async def test_a_bug_in_finding_issues_is_listed_and_alerted_once_across_leaders(rig):
+    await rig.add()
+    await put(rig.store, NODES, UP)
+    rig.disks = None
+    async with rig.leading():
+        await rig.clock.advance(100)
+        (issue,) = rig.loop.list_issues()
+        assert (issue.key, issue.object_id, issue.severity) == ("control_loop_failed/alerts", "n1", "critical")
+        assert issue.cause.startswith("it failed 8 times, most recently with AttributeError; while it is down")
+        assert rig.sent("summary") == ["node node1 has a failing control loop: alerts"]
+    rig.disks = {}
+    async with rig.leading():
+        await rig.clock.advance(RECOVERY_S - 10)
+        assert (rig.sent(), rig.loop.list_issues()) == (["firing"], [])
+        await rig.clock.advance(20)
+        assert rig.sent() == ["firing", "resolved"]
+
+
+async def test_listing_issues_hides_no_error_that_is_not_reported_as_an_issue(rig):
+    await put(rig.store, NODES, UP)
+    rig.disks = None
+    with pytest.raises(AttributeError):
+        rig.loop.list_issues()
+
+
+async def test_heartbeats_stop_while_delivery_keeps_failing(rig):
+    await rig.add(kind="heartbeat")
+    rig.failures = [KeyError("a bug"), KeyError("a bug")]
+    async with rig.leading():
+        await rig.clock.advance(RECOVERY_S)
+        assert len(rig.attempts) == 2
+        assert (await rig.status()).last_error == "not sent, because the alert delivery loop keeps failing"
+        assert [issue.key for issue in rig.loop.list_issues()] == ["control_loop_failed/alert_delivery"]
+        await rig.clock.advance(70)
+        assert len(rig.attempts) > 2

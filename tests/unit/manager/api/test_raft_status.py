@@ -6,6 +6,7 @@ import pytest
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.raft.types import ConfState, PeerStatus, RaftRole, RaftStatus, ReplicationMode, SnapshotMark
 from swarmpy.manager.store.store import Store
@@ -52,7 +53,7 @@ PEERS = (peer(1, 100), peer(2, 97, active=False), peer(3, 40, learner=True))
 
 
 async def test_leader_reports_each_members_progress(store: Store) -> None:
-    answer = await RaftStatusReporter(store, "n1", lambda: status(RaftRole.LEADER, 1, PEERS)).get()
+    answer = await RaftStatusReporter(store, "n1", lambda: status(RaftRole.LEADER, 1, PEERS), {}).get()
     assert (answer.term, answer.role, answer.leader_addr, answer.problem) == (7, "leader", "10.0.0.1:2377", "")
     assert [(m.hostname, m.voter, m.leader, m.active, m.lag) for m in answer.members] == [
         ("m1", True, True, True, 0),
@@ -62,14 +63,14 @@ async def test_leader_reports_each_members_progress(store: Store) -> None:
 
 
 async def test_follower_gets_member_status_from_the_leader(store: Store) -> None:
-    leader = RaftStatusReporter(store, "n2", lambda: status(RaftRole.LEADER, 1, PEERS))
+    leader = RaftStatusReporter(store, "n2", lambda: status(RaftRole.LEADER, 1, PEERS), {})
     asked: list[str] = []
 
     async def ask(address: str, timeout_s: float) -> pb.GetConsensusResponse:
         asked.append(address)
         return await leader.get()
 
-    answer = await RaftStatusReporter(store, "n1", lambda: status(RaftRole.FOLLOWER, 2), ask).get()
+    answer = await RaftStatusReporter(store, "n1", lambda: status(RaftRole.FOLLOWER, 2), {}, ask).get()
     assert asked == ["10.0.0.2:2377"]
     assert (answer.role, answer.leader_addr) == ("follower", "10.0.0.2:2377")
     assert [m.lag for m in answer.members] == [0, 3, 60]
@@ -88,7 +89,7 @@ async def test_follower_reports_local_state_if_the_leader_does_not_respond(
     async def ask(address: str, timeout_s: float) -> pb.GetConsensusResponse:
         raise SwarmError(Code.UNAVAILABLE, "gone")
 
-    answer = await RaftStatusReporter(store, "n1", lambda: status(RaftRole.FOLLOWER, leader_id), ask).get()
+    answer = await RaftStatusReporter(store, "n1", lambda: status(RaftRole.FOLLOWER, leader_id), {}, ask).get()
     assert answer.problem == problem
     assert [(m.addr, m.voter, m.state) for m in answer.members] == [
         ("10.0.0.1:2377", True, ""),
@@ -99,6 +100,15 @@ async def test_follower_reports_local_state_if_the_leader_does_not_respond(
 
 async def test_unreachable_manager_reports_the_reason(store: Store) -> None:
     report = RaftStatusReporter(
-        store, "n4", lambda: status(RaftRole.FOLLOWER, 0), unreachable_reason=lambda: "nobody reaches it"
+        store, "n4", lambda: status(RaftRole.FOLLOWER, 0), {}, unreachable_reason=lambda: "nobody reaches it"
     )
     assert (await report.get()).problem == "nobody reaches it"
+
+
+async def test_follower_reports_its_own_failing_loops_and_the_leaders(store: Store) -> None:
+    failure = LoopFailure("n2", since=1.0, count=1, error="KeyError")
+    own = {AuxiliaryLoop.EVENT_HISTORY: failure}
+    leaders = {**own, AuxiliaryLoop.AUTOSCALER: failure, AuxiliaryLoop.HOOKS: None}
+    leader = RaftStatusReporter(store, "n2", lambda: status(RaftRole.LEADER, 1, PEERS), leaders)
+    follower = RaftStatusReporter(store, "n1", lambda: status(RaftRole.FOLLOWER, 2), own, lambda *_: leader.get())
+    assert (await follower.get()).failing_loops == "autoscaler, event history"

@@ -1,0 +1,85 @@
+"""The auxiliary control loops, and the issue that reports a failing one. Pure."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+
+
+class AuxiliaryLoop(enum.Enum):
+    """A loop without which tasks are still scheduled. The value is the effect of its failure on users."""
+
+    ALERT_DELIVERY = "alerts are not sent"
+    ALERTS = "other issues may be missing, and cause no alerts"
+    AUTOSCALER = "replica counts do not change, and idle services do not start for their clients"
+    CERTIFICATES = "certificates of routes are not issued or renewed"
+    ENFORCER = "tasks stay on nodes that no longer meet their constraints"
+    EVENT_HISTORY = "the event history has gaps"
+    HOOKS = "updates with a before-update command wait"
+    NETWORK_KEYS = "keys of encrypted networks are not created or rotated"
+    PAYLOAD_REAPER = "old versions of secrets and configs are not deleted"
+    REAPER = "stopped tasks are not deleted"
+    REBALANCER = "tasks are not moved to new nodes"
+    RELEASE_ANALYSIS = "updates with limits are not judged, and timed promotions wait"
+    ROTATIONS = "rotations of the root certificate and the unlock key do not complete"
+    SCHEDULES = "scheduled jobs do not start"
+    STATS = "stats have gaps, which keeps services from scaling down"
+    TOKEN_REAPER = "expired tokens are not deleted"
+    USER_PORT = "failures of the user port are not reported"
+
+    @property
+    def label(self) -> str:
+        return self.name.lower().replace("_", " ")
+
+    @property
+    def issue_key(self) -> str:
+        """The key of the loop's issue. It names no node, so that an alert lasts across leaders."""
+        return issue_key(Condition.CONTROL_LOOP_FAILED, self.name.lower())
+
+
+_CRITICAL: Final = frozenset(
+    {AuxiliaryLoop.ALERT_DELIVERY, AuxiliaryLoop.ALERTS, AuxiliaryLoop.AUTOSCALER, AuxiliaryLoop.SCHEDULES}
+)
+
+
+@dataclass(frozen=True, slots=True)
+class LoopFailure:
+    """A loop's failures since it last ran well. `since` is the Unix time of the first, `error` describes the last."""
+
+    node_id: str
+    since: float
+    count: int
+    error: str
+
+
+LoopFailures: TypeAlias = Mapping[AuxiliaryLoop, LoopFailure | None]
+"""The loops that are not known to run well. None is a loop that has neither failed nor run for long enough."""
+
+
+def loop_issues(view: StoreView, failures: LoopFailures) -> list[ClusterIssue]:
+    """Return an issue for each failing loop, which belongs to the node that runs it."""
+    return [_loop_issue(view, loop, failure) for loop, failure in failures.items() if failure is not None]
+
+
+def _loop_issue(view: StoreView, loop: AuxiliaryLoop, failure: LoopFailure) -> ClusterIssue:
+    node = view.get(NODES, failure.node_id)
+    name = (node.name if node is not None else "") or failure.node_id
+    times = "once," if failure.count == 1 else f"{failure.count} times, most recently"
+    return ClusterIssue(
+        key=loop.issue_key,
+        severity=(Severity.CRITICAL if loop in _CRITICAL else Severity.WARNING).value,
+        kind="node",
+        object_id=failure.node_id,
+        name=name,
+        summary=f"node {name} has a failing control loop: {loop.label}",
+        cause=f"it failed {times} with {failure.error}; while it is down, {loop.value}",
+        fix=f"it is restarted automatically; find `loop_failed` in `journalctl -u swarmpyd` on {name}, and report it",
+        since=failure.since,
+        condition=Condition.CONTROL_LOOP_FAILED.value,
+    )

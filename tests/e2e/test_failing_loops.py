@@ -1,0 +1,108 @@
+"""A real manager, in the test's process, whose auxiliary loops all fail."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import os
+
+import msgspec
+import pytest
+
+from scripts.cluster import until
+from scripts.cluster.network import LoopbackBlock
+from swarmpy.addresses import Address
+from swarmpy.client import Client
+from swarmpy.clock import SystemClock
+from swarmpy.manager import gc_tuning
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
+from swarmpy.manager.leadership import control_loops
+from swarmpy.manager.manager import serve
+from swarmpy.manager.settings import ManagerSettings
+from swarmpy.manager.stats import cluster_stats
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.watch import Watch
+from swarmpy.model.seed import SEED_FILE
+from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.security import identity as identities
+from tests.support.new_cluster import new_cluster_state
+
+pytestmark = pytest.mark.e2e
+
+IS_AUXILIARY = contextvars.ContextVar("is_auxiliary", default=False)
+
+
+class Bug:
+    """While it is on, each read of the store by an auxiliary loop raises."""
+
+    def __init__(self, monkeypatch):
+        self.is_on, self.open_watches = True, set()
+        run, view, enter, leave = control_loops.AuxiliaryLoops.run, Store.view, Watch.__enter__, Watch.__exit__
+
+        async def run_marked(loops):
+            IS_AUXILIARY.set(True)
+            await run(loops)
+
+        def failing_view(store):
+            if self.is_on and IS_AUXILIARY.get():
+                raise KeyError("hunter2")
+            return view(store)
+
+        monkeypatch.setattr(control_loops.AuxiliaryLoops, "run", run_marked)
+        monkeypatch.setattr(Store, "view", failing_view)
+        monkeypatch.setattr(Watch, "__enter__", lambda watch: self.open_watches.add(watch) or enter(watch))
+        monkeypatch.setattr(Watch, "__exit__", lambda one, *how: self.open_watches.remove(one) or leave(one, *how))
+
+
+@contextlib.asynccontextmanager
+async def manager(state_dir):
+    founding = new_cluster_state()
+    with contextlib.closing(LoopbackBlock()) as block:
+        address, metrics = Address(block.address(1), 2377), Address(block.address(1), 9323)
+        settings = ManagerSettings(state_dir, founding.identity, address, address, metrics, open_files=1024)
+        settings.directory.mkdir()
+        settings.control_socket.parent.mkdir()
+        (settings.directory / SEED_FILE).write_bytes(msgspec.msgpack.encode(founding.seed))
+        identities.save(state_dir, founding.identity)
+        async with asyncio.TaskGroup() as group:
+            serving = group.create_task(serve(settings, SystemClock(), os.urandom))
+            await until(lambda: asyncio.to_thread(settings.control_socket.exists), what="the manager serves")
+            async with Client.connect(state_dir=state_dir) as client:
+                yield client
+            serving.cancel()
+
+
+async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, monkeypatch):
+    monkeypatch.setattr(gc_tuning, "freeze_objects", lambda: None)
+    monkeypatch.setattr(cluster_stats, "MIN_PERIOD_S", 0.1)
+    monkeypatch.setattr(control_loops, "FIRST_RESTART_DELAY_S", 0.05)
+    monkeypatch.setattr(control_loops, "MAX_RESTART_DELAY_S", 0.1)
+    monkeypatch.setattr(control_loops, "RECOVERY_S", 1.0)
+    bug = Bug(monkeypatch)
+    async with manager(tmp_path) as client:
+
+        async def failing():
+            return {one.key: one for one in await client.cluster.issues() if one.condition == "control_loop_failed"}
+
+        async def all_fail():
+            return (await failing()).keys() == {loop.issue_key for loop in AuxiliaryLoop}
+
+        async def was_scheduled():
+            return [task for task in await client.tasks.list() if task.pending_reason]
+
+        async def none_fails():
+            return not await failing()
+
+        await client.services.create(ServiceSpec(name="web", task=TaskSpec(container=ContainerSpec(image="web"))))
+        term = (await client.cluster.consensus()).term
+        await until(was_scheduled, what="the scheduler has looked for a node")
+        await until(all_fail, what="every auxiliary loop is reported")
+        assert "hunter2" not in repr(await failing())
+        assert "autoscaler, certificates" in (await client.cluster.consensus()).failing_loops
+
+        bug.is_on = False
+        await until(none_fails, what="the loops have recovered")
+        status = await client.cluster.consensus()
+        assert (status.term, status.failing_loops) == (term, "")
+    assert not bug.open_watches
