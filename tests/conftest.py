@@ -97,6 +97,7 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # the default of 700 spends 3 % of the unit tests' time in collections
         gc.enable()
 
 

@@ -16,7 +16,8 @@ def free_port() -> int:
     """Return a port that is currently free for TCP and UDP on all addresses, and reserve it for this test run."""
     given = Path(tempfile.gettempdir(), "ports")
     given.mkdir(exist_ok=True)
-    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
+    start = random.SystemRandom().randrange(len(_PORTS))
+    for port in (*_PORTS[start:], *_PORTS[:start]):
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
             try:
                 (given / str(port)).touch(exist_ok=False)

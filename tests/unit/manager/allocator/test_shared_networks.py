@@ -85,6 +85,7 @@ async def swarm_with(subnet: str, *, stack: str = "") -> AsyncIterator[Swarm]:
         swarm.check_addresses_are_unique()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subnet", ["10.9.0.0/24", "10.9.0.0/28"])
 @pytest.mark.parametrize("has_nodes", [True, False])
 @pytest.mark.parametrize("stop_first", [True, False])

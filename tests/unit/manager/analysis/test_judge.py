@@ -55,6 +55,7 @@ def test_scenarios():
     check_scenario(Path(__file__).parents[3] / "testdata" / "release_analysis.txt", run)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("background", [0.01, 0.02, 0.1])
 def test_random_errors_of_both_versions_fail_no_release(background):
     release = SimulatedRelease(background, background, share=0.2, duration_s=60)

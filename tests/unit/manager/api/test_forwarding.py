@@ -242,6 +242,7 @@ async def test_forwarded_write_is_not_forwarded_again(pair: Pair) -> None:
     assert pair.m2.calls == []
 
 
+@pytest.mark.slow
 async def test_write_fails_if_there_is_no_leader_by_the_deadline(pair: Pair) -> None:
     pair.elect(None)
     request = pb.RemoveServiceRequest(request_id="r1", ref="web")

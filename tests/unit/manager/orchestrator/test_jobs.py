@@ -47,6 +47,7 @@ async def test_job_completes_across_leader_changes() -> None:
             assert store.revision == revision + 1, "what is done stays done"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("iterations", range(0, 16, 3))
 async def test_planned_but_unwritten_completions_are_planned_again(iterations: int) -> None:
     async with running_store() as store:

@@ -230,6 +230,7 @@ def in_every_cut(tmp_path: Path, begin: Path, order: RecoveryOrder, who: Identit
             return cut
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("taken", [0, 2])
 def test_forced_recovery_survives_a_crash_at_any_step(
     tmp_path: Path, directory: Path, entries: list[bytes], taken: int
@@ -238,6 +239,7 @@ def test_forced_recovery_survives_a_crash_at_any_step(
     assert in_every_cut(tmp_path, directory, FORCE, identity()) > 20
 
 
+@pytest.mark.slow
 def test_restore_survives_a_crash_at_any_step(tmp_path: Path, directory: Path, snapshot: bytes) -> None:
     (directory / STATE_FILE).write_bytes(snapshot)
     assert in_every_cut(tmp_path, directory, RESTORE, identity("n9")) > 20

@@ -127,6 +127,7 @@ def test_a_newer_or_damaged_entry_is_refused_and_changes_nothing() -> None:
     assert store.revision == 1
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from([0, 10, 1000, 30_000, snapshot.FRAME_BYTES, 1_000_000]), max_size=40))
 @example([0] * 500 + [1_000_000] * 80)
 async def test_chunk_size_is_bounded_for_any_row_size(sizes: list[int]) -> None:

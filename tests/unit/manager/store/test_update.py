@@ -166,6 +166,7 @@ async def test_oversized_transaction_is_rejected() -> None:
         await store.update(large)  # a control loop must be able to go on with any row
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from([0, 100, 300_000, 1_200_000]), max_size=12))
 async def test_update_each_uses_as_few_transactions_as_possible(sizes: list[int]) -> None:
     async with running_store() as store:
@@ -209,6 +210,7 @@ async def test_queue_length_limit_applies_to_users_but_not_control_loops() -> No
         running.cancel()
 
 
+@pytest.mark.slow
 async def test_queue_byte_limit_applies_to_users_but_not_control_loops() -> None:
     log = FakeProposer(hold=True)
     async with running_store(log) as store, asyncio.TaskGroup() as group:

@@ -206,6 +206,7 @@ def test_entry_header_size_is_limited(tmp_path: Path) -> None:
             tar.unpack(io.BytesIO(claims.tobuf(tarfile.GNU_FORMAT)), tmp_path)
 
 
+@pytest.mark.slow
 def test_sparse_map_counts_toward_the_header_limit(tmp_path: Path) -> None:
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w", format=tarfile.PAX_FORMAT) as opened:

@@ -8,6 +8,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+import pytest
+
 WITHOUT_LINUX = r"""
 import errno, fcntl, importlib, io, mmap, os, pkgutil, re, resource, select, signal, socket, sys, time
 
@@ -49,6 +51,7 @@ for line in sys.argv[1:]:
 """
 
 
+@pytest.mark.slow
 def test_cli_runs_without_linux(manager, tmp_path: Path) -> None:
     """The stand-in for ssh runs the remote command here, where Linux is available."""
     programs = tmp_path / "bin"

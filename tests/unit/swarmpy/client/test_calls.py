@@ -80,6 +80,7 @@ async def test_non_retryable_error_is_raised_immediately(client: Client, cluster
     assert sum(method == "CreateService" for method, _ in cluster.calls) == 2
 
 
+@pytest.mark.slow
 async def test_retries_stop_at_the_deadline_with_the_last_error(client: Client, cluster: FakeCluster) -> None:
     cluster.failures = [UNAVAILABLE] * 1000
     with pytest.raises(SwarmError, match="there is no leader"):
@@ -87,6 +88,7 @@ async def test_retries_stop_at_the_deadline_with_the_last_error(client: Client, 
     cluster.failures = []
 
 
+@pytest.mark.slow
 async def test_removed_node_is_reported_instead_of_lost_quorum(client: Client, cluster: FakeCluster) -> None:
     cluster.failures = [UNAVAILABLE] * 1000
     cluster.info.error = node_removed().message

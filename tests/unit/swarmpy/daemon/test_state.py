@@ -161,6 +161,7 @@ def test_child_command_table(tmp_path: Path) -> None:
     assert child_environment({"A": "1", "NOTIFY_SOCKET": "/x"}) == {"A": "1"}
 
 
+@pytest.mark.slow
 def test_orphan_records_are_bounded_and_persisted(tmp_path: Path) -> None:
     path = tmp_path / "exits"
     orphans = OrphanedTaskExitLog(str(path))

@@ -93,6 +93,7 @@ def serving(routes, host, path):
     return max((one for one in of_host if one.covers(path)), key=lambda one: len(one.path), default=None)
 
 
+@pytest.mark.slow
 @given(routed_specs(), routed_specs())
 @min_examples(200)
 def test_no_undo_serves_a_request_that_is_refused_now(present, earlier):

@@ -16,6 +16,7 @@ from tests.support.sampling import min_examples
 FIELDS = dict.fromkeys(NAMES, "1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -29,12 +30,14 @@ def test_expensive_templates_are_refused(text: str) -> None:
         expand(text, FIELDS, {})
 
 
+@pytest.mark.slow
 def test_long_templates_and_ranges_are_accepted() -> None:
     labels = {f"l{number}": "x" for number in range(500)}
     assert expand("{{range .Service.Labels}}{{.}}{{end}}", FIELDS, labels) == "x" * 500
     assert expand("{{print .Task.Slot}}-" * 20_000, FIELDS, {}) == "1-" * 20_000
 
 
+@pytest.mark.slow
 @min_examples(300)
 @given(st.lists(st.sampled_from(["{{", "}}", "{", "}", " ", "\n", "a"]), max_size=12).map("".join))
 def test_the_scanner_agrees_with_its_regular_expression(text):

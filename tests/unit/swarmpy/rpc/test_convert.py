@@ -119,6 +119,7 @@ def structs(kind: type[Model]) -> st.SearchStrategy[Model]:
     return st.builds(kind, **{f.name: values(hints[f.name]) for f in msgspec.structs.fields(kind)})
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(st.data())
 @pytest.mark.parametrize(

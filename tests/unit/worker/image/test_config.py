@@ -100,6 +100,7 @@ def test_invalid_config_is_corrupt(document: object, part: str) -> None:
     assert "the image web" in caught.value.message
 
 
+@pytest.mark.slow
 @given(json_values | st.fixed_dictionaries({"config": json_values, "rootfs": json_values, "history": json_values}))
 def test_any_document_is_parsed_or_reported_corrupt(document: object) -> None:
     try:

@@ -22,6 +22,7 @@ def write_burst(fifo):
         pipe.writelines(LINES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("driver", "options", "ending"),
     [

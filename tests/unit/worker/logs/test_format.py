@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -32,6 +33,7 @@ def test_splitter_preserves_bytes_for_any_chunking(pieces: list[bytes]) -> None:
     assert b"".join(lines) + rest == whole
 
 
+@pytest.mark.slow
 @min_examples(60)
 @given(st.integers(0, 3 * PART_BYTES), st.integers(1, 2 * PART_BYTES))
 def test_long_lines_are_split_into_fragments(length: int, step: int) -> None:

@@ -79,6 +79,7 @@ async def test_start_raises_the_managers_refusal(
     assert caught.value.code is Code.FAILED_PRECONDITION
 
 
+@pytest.mark.slow
 async def test_manager_waiting_for_peers_is_left_running(
     tmp_path: Path, supervisor: FakeSupervisor, health: FakeHealth
 ) -> None:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.slow
 def test_link_modules_are_not_imported_without_networked_tasks() -> None:
     heavy = (
         "swarmpy.worker.network.link.messages",

@@ -110,6 +110,7 @@ def test_encrypted_log_is_readable_only_with_the_key() -> None:
     assert not storage.is_encrypted(FakeDisk(), MEMBER_DIR)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("large_bytes", [1, 300_000, 1_000_000])
 def test_encryption_is_detected_from_the_last_frame(large_bytes: int) -> None:
     disk = FakeDisk()

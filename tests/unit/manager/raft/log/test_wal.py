@@ -89,6 +89,7 @@ def broken(data: bytes, offset: int, size: int) -> Iterator[bytes]:
         yield data[:start] + rng.randbytes(len(data) - start)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 4, 9, 10, 11, 12])
 def test_torn_last_frame_is_dropped_and_writing_continues(count: int) -> None:
     """Some of the counts leave the frame first in its segment, last in it, or the segment's own."""
@@ -147,6 +148,7 @@ def test_corrupt_head_followed_by_frames_is_not_a_torn_tail() -> None:
         reopen(disk)
 
 
+@pytest.mark.slow
 def test_bit_flip_before_the_last_frame_reports_file_and_offset() -> None:
     sound = disk_with_entries(36, 400)
     assert len(sound.files(DIR)) == 2

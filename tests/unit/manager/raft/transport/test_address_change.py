@@ -16,6 +16,8 @@ from swarmpy.manager.raft.types import LogMetadata, RaftRole
 from swarmpy.rpc.dial import peer_channel
 from tests.support.raft_cluster import CLUSTER, TIMEOUT_S, ClusterMember, RaftCluster, cluster, pause
 
+pytestmark = pytest.mark.slow  # real threads, sockets and election timeouts
+
 
 async def agreed(running: RaftCluster, data: bytes) -> None:
     """Have `data` accepted and applied everywhere, whoever leads."""

@@ -28,6 +28,8 @@ from tests.support.raft_cluster import (
 )
 from tests.support.raft_net import conf_change
 
+pytestmark = pytest.mark.slow  # real threads, sockets and election timeouts
+
 
 def followers(running: RaftCluster, leader: ClusterMember) -> list[ClusterMember]:
     return [member for member in running.running if member is not leader]

@@ -3,6 +3,7 @@ from __future__ import annotations
 from collections import Counter
 
 import dnslib
+import pytest
 
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder
@@ -41,6 +42,7 @@ def ask(answering: Responder, packet: bytes) -> dnslib.DNSRecord:
     return dnslib.DNSRecord.parse(answering.reply(packet))
 
 
+@pytest.mark.slow
 def test_round_robin_puts_each_task_first_equally_often() -> None:
     for tasks in (1, 2, 7, 40, 100):  # of the last, no answer has room for all
         answering = responder(tasks)

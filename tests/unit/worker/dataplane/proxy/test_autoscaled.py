@@ -69,6 +69,7 @@ async def test_other_services_are_not_reported():
         assert made.woken == []
 
 
+@pytest.mark.slow
 async def test_datagram_wakes_the_service_and_is_delivered():
     listener, task, client = (socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) for _ in range(3))
     with task, client:

@@ -70,6 +70,7 @@ async def tcp_client(rig: BalancerRig, rng: random.Random, outcomes: list[str]) 
         await close_connection(writer)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_tcp_under_random_faults(seed: int) -> None:
     rng = random.Random(seed)
@@ -98,6 +99,7 @@ async def test_tcp_under_random_faults(seed: int) -> None:
         await until(lambda: descriptors() <= idle)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_http_under_random_faults(seed: int) -> None:
     """Requests cut into random pieces; answers of random size; every complete request is answered in order."""

@@ -49,6 +49,7 @@ def large(head: bytes, *headers: bytes) -> Handler:
     return handler
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("head", "headers", "request_bytes"),
     [

@@ -298,6 +298,7 @@ async def test_without_a_backend_clients_are_closed_after_a_while() -> None:
         await close_connection(writer)
 
 
+@pytest.mark.slow
 async def test_refusing_backends_do_not_prolong_the_wait() -> None:
     async with rig() as r:
         r.set_ready_backends([backend("dead", free_port())])

@@ -10,6 +10,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
 
+import pytest
+
 from swarmpy.clock import SystemClock
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.format import LogLine, Stream
@@ -103,6 +105,7 @@ async def test_lines_are_posted_in_one_batch_with_the_tenant() -> None:
     assert [row["values"][0][1] for row in body["streams"]] == ["one", "two"]
 
 
+@pytest.mark.slow
 async def test_status_503_and_429_are_retried_but_400_is_not() -> None:
     with listening(503, 429, 400) as loki:
         assert await send(loki.url, b"one\n", **{"loki-retries": "5"}) == 1
