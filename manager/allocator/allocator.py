@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from swarmpy.clock import Clock
-from swarmpy.manager.allocator.requests import container_request, is_replacement, task_request, vip_request
 from swarmpy.manager.allocator.transactions import AllocationTransactions
-from swarmpy.manager.allocator.wait_queues import AddressWaiterKind
+from swarmpy.manager.allocator.wait_queues import (
+    AddressWaiterKind,
+    container_request,
+    is_replacement,
+    task_request,
+    vip_request,
+)
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store

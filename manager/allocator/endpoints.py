@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from swarmpy.manager.allocator.pools import IntegerPool
-from swarmpy.manager.allocator.ports import PortPool
+from swarmpy.manager.allocator.pools import IntegerPool, PortPool
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.spec import EndpointSpec, PortSpec

@@ -14,10 +14,16 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.manager.allocator.endpoints import EndpointPools, allocate_endpoint
 from swarmpy.manager.allocator.networks import SINCE_CREATION, AddressShortage, NetworkPools
-from swarmpy.manager.allocator.requests import container_request, is_replacement, task_request, vip_request
 from swarmpy.manager.allocator.subnets import allocate_network
-from swarmpy.manager.allocator.unplaced import UnplacedTasks
-from swarmpy.manager.allocator.wait_queues import AddressRequest, AddressWaitQueues
+from swarmpy.manager.allocator.wait_queues import (
+    AddressRequest,
+    AddressWaitQueues,
+    UnplacedTasks,
+    container_request,
+    is_replacement,
+    task_request,
+    vip_request,
+)
 from swarmpy.manager.policy.pending_reasons import PendingReason, with_pending_reason
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS

@@ -1,13 +1,19 @@
-"""Per-network queues of the services, tasks and containers waiting for an address. Pure."""
+"""The services, tasks and containers that wait for an address, and the unplaced tasks that can give one up. Pure."""
 
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import islice, takewhile
 from typing import NamedTuple
 
 from swarmpy.manager.allocator.shares import AddressUser
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.service import Service
+from swarmpy.model.task import Task
 
 
 class AddressWaiterKind(enum.Enum):
@@ -67,3 +73,69 @@ class _QueueKey(NamedTuple):
     is_replacement: bool
     kind: AddressWaiterKind
     group_id: str
+
+
+def task_request(service: Service | None, task: Task) -> AddressRequest:
+    """Return a task's request, as that of a new slot. `service` is None if it was removed."""
+    stack, name = (service.stack, service.name) if service is not None else ("", "")
+    user = AddressUser(stack, name, task.place_key)
+    return AddressRequest(task.id, AddressWaiterKind.TASK, user, task.service_version_id)
+
+
+def vip_request(service: Service) -> AddressRequest:
+    return AddressRequest(service.id, AddressWaiterKind.SERVICE, AddressUser(service.stack, service.name, service.id))
+
+
+def container_request(container: ContainerAttachment) -> AddressRequest:
+    return AddressRequest(container.id, AddressWaiterKind.CONTAINER, AddressUser("", "", container.id))
+
+
+def is_replacement(view: StoreView, task: Task) -> bool:
+    """Return whether an earlier task of the same slot has had a node."""
+    return task.restarts > 0 or any(other.node_id for other in view.find(TASKS, "place", task.place_key))
+
+
+class UnplacedTasks:
+    """The unplaced tasks whose addresses can be taken back for others.
+
+    The first one of each service version keeps its addresses, so that the scheduler notices when a node fits. A
+    version with such a task takes none from others; two versions could otherwise take each other's forever.
+    """
+
+    def __init__(self) -> None:
+        self._versions: dict[str, dict[str, None]] = {}
+        self._networks: dict[str, tuple[str, ...]] = {}
+        self._reclaimable: Counter[str] = Counter()
+
+    def add(self, task: Task) -> None:
+        version_id = task.service_version_id
+        tasks = self._versions.setdefault(version_id, {})
+        networks = self._networks.setdefault(version_id, tuple(one.network_id for one in task.networks))
+        if tasks and task.id not in tasks:
+            self._reclaimable.update(networks)
+        tasks[task.id] = None
+
+    def discard(self, version_id: str, task_id: str) -> None:
+        tasks = self._versions.get(version_id, {})
+        if task_id not in tasks:
+            return
+        del tasks[task_id]
+        if tasks:
+            self._reclaimable -= Counter(self._networks[version_id])
+        else:
+            del self._versions[version_id], self._networks[version_id]
+
+    def has_version(self, version_id: str) -> bool:
+        return version_id in self._versions
+
+    def reclaimable(self, network_id: str) -> int:
+        """Return how many of a network's addresses can be taken back."""
+        return self._reclaimable[network_id]
+
+    def pop(self, network_id: str) -> str:
+        """Remove and return the last task of the version with the most. `reclaimable` must not be 0."""
+        on_network = (version_id for version_id, networks in self._networks.items() if network_id in networks)
+        version_id = max(on_network, key=lambda one: len(self._versions[one]))
+        task_id = next(reversed(self._versions[version_id]))
+        self.discard(version_id, task_id)
+        return task_id

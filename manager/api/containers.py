@@ -10,8 +10,8 @@ import msgspec
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.manager.api.attachments import resolve_attachments
 from swarmpy.manager.api.cluster import require_spec_features
+from swarmpy.manager.api.service_checks import resolve_attachments
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS

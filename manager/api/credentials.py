@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.manager.api.attachments import check_feature_level
+from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.access.admission import check_abort
-from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable
-from swarmpy.manager.api.retries import resume_update
+from swarmpy.manager.api.service_checks import check_feature_level
+from swarmpy.manager.api.update_effects import resume_update
 from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, next_updated_at
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction

@@ -10,7 +10,7 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.manager.access.visibility import may_see, unfiltered, visible
 from swarmpy.manager.api.dependents import format_names
-from swarmpy.manager.certificates.keys import read_secret
+from swarmpy.manager.certificates.rows import read_secret
 from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.tables import SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster

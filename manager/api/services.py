@@ -13,14 +13,11 @@ from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondi
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
 from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
-from swarmpy.manager.api.jobs import update_job_runs
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
-from swarmpy.manager.api.ports import check_ports
 from swarmpy.manager.api.release_checks import (
     check_canary_endpoints,
     promotion_warnings,
@@ -30,11 +27,11 @@ from swarmpy.manager.api.release_checks import (
 from swarmpy.manager.api.releases import control_update
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_undo_has_effect
-from swarmpy.manager.api.retries import resume_update
 from swarmpy.manager.api.routes import check_routes
+from swarmpy.manager.api.service_checks import check_feature_level, check_ports, resolve_networks, service_warnings
 from swarmpy.manager.api.status import service_status
+from swarmpy.manager.api.update_effects import resume_update, update_job_runs
 from swarmpy.manager.api.version_check import check_version
-from swarmpy.manager.api.warnings import service_warnings
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import amend_history, archive_version, earlier_versions, version_origin
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance

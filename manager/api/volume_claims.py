@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.errors import precondition
-from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_CLAIMS

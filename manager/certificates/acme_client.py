@@ -1,11 +1,13 @@
 """A blocking ACME client for HTTP-01, built on certbot's `acme` library.
 
 The library's own order methods sleep and cannot continue from an order's URL, so this uses its requests and its
-signing transport, and takes one step per call.
+signing transport, and takes one step per call. Its classes reject a whole object for a status that they do not list,
+such as `expired`, or for a field that we never use, so the structs here (RFC 8555, section 7.1; RFC 9773) replace them.
 """
 
 from __future__ import annotations
 
+import datetime
 import email.utils
 import time
 from collections.abc import Iterator, Mapping
@@ -23,7 +25,6 @@ from requests.adapters import HTTPAdapter
 
 from swarmpy import __version__
 from swarmpy.manager.certificates.acme_api import AcmeSettings, OrderProgress, RenewalWindow
-from swarmpy.manager.certificates.acme_objects import Authorization, Challenge, Order, Problem, RenewalInfo
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.security.tls_client import client_context
 
@@ -56,6 +57,67 @@ _FIXES: Final[Mapping[str, str]] = {
 _CHECK_SETTINGS: Final = "have an admin check the `--acme-*` settings of `swarmpy swarm update`"
 _CHECK_CA: Final = "check that the CA is up and that every manager can reach it; the order is retried automatically"
 _OPEN_STATUSES: Final = ("pending", "processing")
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """An error (RFC 7807). Some CAs send an empty one for a challenge that has not failed."""
+
+    type: str | None = None
+    detail: str | None = None
+    instance: str | None = None
+    subproblems: tuple[Problem, ...] | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self.type or self.detail)
+
+    @property
+    def code(self) -> str:
+        """The last part of the type, such as `rateLimited`."""
+        return (self.type or "").rpartition(":")[2]
+
+    def describe(self) -> str:
+        text = self.detail or self.type or ""
+        causes = [one.detail for one in self.subproblems or () if one.detail and one.detail not in text]
+        link = f" ({self.instance})" if self.code == "userActionRequired" and self.instance else ""
+        return ": ".join([text, *causes]) + link
+
+
+class Identifier(msgspec.Struct, frozen=True):
+    value: str
+
+
+class Order(msgspec.Struct, frozen=True):
+    status: str
+    identifiers: tuple[Identifier, ...] | None = None
+    authorizations: tuple[str, ...] | None = None
+    finalize: str | None = None
+    certificate: str | None = None
+    error: Problem | None = None
+
+
+class Challenge(msgspec.Struct, frozen=True):
+    type: str = ""
+    url: str = ""
+    status: str = "pending"
+    error: Problem | None = None
+
+
+class Authorization(msgspec.Struct, frozen=True):
+    status: str
+    challenges: tuple[Challenge, ...] | None = None
+
+    @property
+    def error(self) -> Problem | None:
+        return next((one.error for one in self.challenges or () if one.error), None)
+
+
+class Window(msgspec.Struct, frozen=True):
+    start: datetime.datetime
+    end: datetime.datetime
+
+
+class RenewalInfo(msgspec.Struct, frozen=True, rename="camel"):
+    suggested_window: Window
 
 
 class _NewOrder(messages.NewOrder):

@@ -14,11 +14,18 @@ from swarmpy.clock import WALL_POLL_INTERVAL_S, Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.manager.certificates.keys import read_secret, seal_key, unseal_key
 from swarmpy.manager.certificates.needs import Need, needed_certificates
 from swarmpy.manager.certificates.orders import AcmeOrders, acme_settings
 from swarmpy.manager.certificates.renewal_info import RenewalInfoChecker
-from swarmpy.manager.certificates.rows import start_requested_renewal, store_certificate, store_failure, update_row
+from swarmpy.manager.certificates.rows import (
+    read_secret,
+    seal_key,
+    start_requested_renewal,
+    store_certificate,
+    store_failure,
+    unseal_key,
+    update_row,
+)
 from swarmpy.manager.certificates.schedule import due_at, obsolete_rows, renewal_time, replacement_time
 from swarmpy.manager.certificates.status import replace_secret_fix
 from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, edge_settings, find_secret

@@ -17,9 +17,15 @@ from swarmpy.errors import SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.acme_api import AcmeApi, AcmeSettings, RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.manager.certificates.keys import read_secret, seal_key, unseal_key
 from swarmpy.manager.certificates.needs import acme_directory
-from swarmpy.manager.certificates.rows import store_certificate, store_failure, update_row
+from swarmpy.manager.certificates.rows import (
+    read_secret,
+    seal_key,
+    store_certificate,
+    store_failure,
+    unseal_key,
+    update_row,
+)
 from swarmpy.manager.certificates.schedule import renewal_time
 from swarmpy.manager.policy.routes import edge_settings
 from swarmpy.manager.store.store import Store

@@ -1,7 +1,8 @@
 """Task assignments for one worker: tracks what is out of date and builds messages as the worker reads them.
 
 A session starts with a complete set, and the worker drops any task not listed in it. If the templates need more than
-one message, they are sent first along with their tasks, and the complete set then lists only the tasks.
+one message, they are sent first along with their tasks, and the complete set then lists only the tasks. The
+message of each template is built once, and shared by all sessions (`TaskTemplateCache`).
 """
 
 from __future__ import annotations
@@ -9,23 +10,62 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import islice
 from types import MappingProxyType
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
-from swarmpy.manager.dispatcher.templates import TaskTemplateCache
+from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.network import to_network_row
+from swarmpy.model.service import ServiceVersion
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.rpc.convert import to_proto
 
+MAX_TEMPLATE_CACHE_BYTES: Final = 8 * 1024 * 1024
+_MIN_ENTRY_BYTES: Final = 4096  # minimum memory footprint of a message
+
 MAX_TASKS_PER_MESSAGE: Final = 500
 MESSAGE_BYTES: Final = 1024 * 1024
 """Limit on template bytes per message, and roughly on the bytes built at a time. A larger template is sent alone."""
+
+
+class CachedTaskTemplate(NamedTuple):
+    """A service version row and its shared protobuf message, which must not be modified."""
+
+    row: ServiceVersion
+    message: types_pb2.ServiceVersion
+    size_bytes: int
+
+
+class TaskTemplateCache:
+    """Size-limited cache of recently built `CachedTaskTemplate` messages."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, CachedTaskTemplate] = {}
+        self._size_bytes = 0
+
+    def evict(self, version_id: str) -> None:
+        """Evict a changed or deleted version promptly, since it may hold registry credentials."""
+        if (cached := self._entries.pop(version_id, None)) is not None:
+            self._size_bytes -= max(cached.size_bytes, _MIN_ENTRY_BYTES)
+
+    def get(self, view: StoreView, row: ServiceVersion) -> CachedTaskTemplate:
+        cached = self._entries.get(row.id)
+        if cached is not None and cached.row is row:
+            return cached
+        self.evict(row.id)
+        if self._size_bytes >= MAX_TEMPLATE_CACHE_BYTES:
+            self._entries, self._size_bytes = {}, 0
+        message = cast(types_pb2.ServiceVersion, to_proto(row))
+        message.has_deployer = has_deployer(view, row.labels.get(STACK_LABEL, ""))
+        template = self._entries[row.id] = CachedTaskTemplate(row, message, message.ByteSize())
+        self._size_bytes += max(template.size_bytes, _MIN_ENTRY_BYTES)
+        return template
 
 
 class AssignmentTracker:

@@ -13,6 +13,7 @@ import structlog
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
+from swarmpy.manager.dispatcher.assignments import TaskTemplateCache
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
@@ -27,7 +28,6 @@ from swarmpy.manager.dispatcher.rate_limiter import AssignmentRateLimiter, is_ur
 from swarmpy.manager.dispatcher.reconnects import ReconnectTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields, role_and_member_id
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
-from swarmpy.manager.dispatcher.templates import TaskTemplateCache
 from swarmpy.manager.dispatcher.volume_claims import VolumeClaimRecorder
 from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.store.commit import Commit, RowChange

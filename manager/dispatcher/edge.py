@@ -9,7 +9,7 @@ import msgspec
 
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.api.v1 import types_pb2
-from swarmpy.manager.certificates.keys import read_secret, unseal_key
+from swarmpy.manager.certificates.rows import read_secret, unseal_key
 from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret, serves_routes
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.view import StoreView

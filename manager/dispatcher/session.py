@@ -14,11 +14,10 @@ from typing import Final, cast
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.dispatcher.assignments import AssignmentTracker
+from swarmpy.manager.dispatcher.assignments import AssignmentTracker, TaskTemplateCache
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSubscription
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
-from swarmpy.manager.dispatcher.templates import TaskTemplateCache
 from swarmpy.manager.policy.network_requirements import has_container_on_encrypted_network
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, find_cluster

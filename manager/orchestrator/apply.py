@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPreparedTask, StartTask, StopTask
-from swarmpy.manager.orchestrator.slot_tasks import tasks_in_slot
+from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, version_origin

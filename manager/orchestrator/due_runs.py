@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.orchestrator.slot_tasks import creation_order
+from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.model.job import Run, ScheduleStatus, append_run
 from swarmpy.model.schedule import MAX_COUNTED, find_due_runs, is_too_far_ahead, next_run_after
 from swarmpy.model.service import Service

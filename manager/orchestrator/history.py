@@ -1,4 +1,4 @@
-"""Retention rules for removed tasks, a slot's task history and unreferenced service versions."""
+"""A slot's stored tasks, and the retention rules for them, for removed tasks and for unreferenced service versions."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from typing import Final
 
 from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.node import Node
+from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import stable_version
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.states import NodeState, TaskState
@@ -17,6 +20,17 @@ _MIN_HISTORY_DURING_UPDATE: Final = 2
 """Tasks per slot that an update needs: the latest and its predecessor."""
 
 NodeLookup = Callable[[str], Node | None]
+
+
+def creation_order(task: Task) -> tuple[float, str]:
+    """Return the sort key that orders a slot's tasks by creation."""
+    return (task.created_at, task.id)
+
+
+def tasks_in_slot(view: StoreView, service_id: str, place: SlotId) -> list[Task]:
+    """Return the current and former tasks of a slot, oldest first."""
+    tasks = view.find(TASKS, "place", f"{service_id}/{place}")
+    return sorted([task for task in tasks if task.iteration == place.iteration], key=creation_order) if tasks else []
 
 
 def is_gone(task: Task, get_node: NodeLookup) -> bool:

@@ -15,12 +15,12 @@ from swarmpy.clock import Clock, ClockJumpDetector, next_poll_time_s
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.orchestrator.actions import Action, SlotActions
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
+from swarmpy.manager.orchestrator.history import creation_order, tasks_in_slot
 from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import desired_state
 from swarmpy.manager.orchestrator.planner import SlotReconcileResult, reconcile_slot, reconcile_slots, vacate_slot
 from swarmpy.manager.orchestrator.progress import NO_STEP, ServiceProgressTracker, ServiceReconcileStep, tracker_for
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot_tasks import creation_order, tasks_in_slot
 from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.volume_affinity import affinity_with

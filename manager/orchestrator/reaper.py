@@ -9,8 +9,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.manager.orchestrator.history import can_be_removed, expired_tasks, unused_versions
-from swarmpy.manager.orchestrator.slot_tasks import tasks_in_slot
+from swarmpy.manager.orchestrator.history import can_be_removed, expired_tasks, tasks_in_slot, unused_versions
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store

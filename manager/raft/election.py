@@ -1,7 +1,12 @@
-"""Message handling common to all roles: term checks (Raft paper, 5.1), leader leases and voting."""
+"""Message handling common to all roles: term checks (Raft paper, 5.1), leader leases and voting.
+
+Also the schedule of early elections, held when the leader's connection closes or a quorum may have just connected. The
+real driver and the simulator share it.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.manager.raft.member import RaftMemberState
@@ -15,6 +20,12 @@ VOTE_RESPONSE_KINDS: Final = {
 ELECTION_KINDS: Final = frozenset({*VOTE_RESPONSE_KINDS, *VOTE_RESPONSE_KINDS.values()})
 MAX_TERM: Final = 2**62
 """Far above any reachable term; a message with a higher one is invalid."""
+
+EARLY_ELECTION_JITTER_S: Final = 0.015
+_DELAY_PER_RANK_S: Final = 0.04  # members with higher ids wait longer, so that lower ones can win first
+_RETRY_DELAY_S: Final = 0.1
+_FAST_ATTEMPTS: Final = 4  # attempts at the initial pace; then back off for members that respond slowly
+_MAX_ATTEMPTS: Final = 24
 
 
 def is_valid(member: RaftMemberState, message: Message) -> bool:
@@ -90,3 +101,14 @@ def _respond(member: RaftMemberState, message: Message, *, granted: bool) -> Non
         return
     commit, commit_term = member.commit, member.log.term(member.commit)
     member.send(Message(kind, member.id, to, member.term, reject=True, commit=commit, commit_term=commit_term))
+
+
+def campaign_delays_s(rank: int) -> Iterator[float]:
+    """Yield the delay before each early election, without jitter. After about 25 s, only the timeout applies.
+
+    Args:
+        rank: the number of voters with a lower id than this member's, excluding the lost leader.
+    """
+    yield rank * _DELAY_PER_RANK_S
+    for attempt in range(1, _MAX_ATTEMPTS):
+        yield max(1, attempt - _FAST_ATTEMPTS) * (_RETRY_DELAY_S + rank * _DELAY_PER_RANK_S)

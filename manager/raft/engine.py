@@ -18,7 +18,7 @@ from swarmpy.aio.exception_groups import first_exception
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.delivery import ApplyBatch, Waiter
-from swarmpy.manager.raft.early_election import JITTER_S, campaign_delays_s
+from swarmpy.manager.raft.election import EARLY_ELECTION_JITTER_S, campaign_delays_s
 from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.node import RaftNode
 from swarmpy.manager.raft.thread_messages import (
@@ -312,7 +312,7 @@ class RaftEngine:
     async def _run_early_election(self, rank: int) -> None:
         """Start elections repeatedly until there is a leader, letting members with lower ids go first."""
         for delay_s in campaign_delays_s(rank):
-            await self._clock.sleep(delay_s + self._rng.uniform(0, JITTER_S))
+            await self._clock.sleep(delay_s + self._rng.uniform(0, EARLY_ELECTION_JITTER_S))
             if self._node.leader_id != NO_MEMBER:
                 return
             self.inbox.put(RaftNodeCommand(RaftNode.campaign))

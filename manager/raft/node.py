@@ -21,7 +21,6 @@ from swarmpy.manager.raft.core import RaftCore
 from swarmpy.manager.raft.delivery import ApplyBatch, RaftOutput, Waiter, WaiterResult
 from swarmpy.manager.raft.disk_space import DiskSpaceReservations
 from swarmpy.manager.raft.entries import EntryLog
-from swarmpy.manager.raft.leadership_transfer import pick_transferee
 from swarmpy.manager.raft.log.crypt import StorageCipher
 from swarmpy.manager.raft.log.disk import Disk
 from swarmpy.manager.raft.log.snapshot_file import SnapshotReader, SnapshotWriter
@@ -43,7 +42,7 @@ from swarmpy.manager.raft.types import (
     RaftWorkBatch,
     SnapshotMark,
 )
-from swarmpy.manager.raft.waiters import PendingRaftOperations
+from swarmpy.manager.raft.waiters import PendingRaftOperations, pick_transferee
 
 __all__ = ["RaftNode", "RaftNodeConfig"]
 

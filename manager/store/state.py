@@ -1,20 +1,101 @@
-"""The applied state, which is identical on every manager after the same log entries."""
+"""The applied state, which is identical on every manager after the same log entries.
+
+Besides the tables, it has the results of recent requests, which make retries after an unknown outcome idempotent. Row
+fields are interned: a million decoded tasks share most of their strings, timestamps and ports.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import sys
+from collections import OrderedDict
+from collections.abc import Iterable, Sequence
 from itertools import repeat
+from operator import attrgetter
 from typing import Any, Final
+
+from msgspec.structs import force_setattr
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.commit import Commit, RowChange
-from swarmpy.manager.store.interning import FieldInterner
-from swarmpy.manager.store.requests import RequestResultCache
 from swarmpy.manager.store.rows import TableRows
 from swarmpy.manager.store.tables import TABLES, T, Table
 
 GENESIS: Final = bytes(codec.DIGEST_BYTES)
+
+MAX_RESULTS: Final = 10_000
+"""Number of results kept. All managers must agree on it, so changing it requires a new entry format.
+
+It counts requests rather than revisions: control loops write thousands of revisions a second and must not evict results
+that a client may still retry.
+"""
+
+MAX_RESULT_BYTES: Final = 64 * 1024 * 1024
+"""Maximum total size of the results. Results are small, but those of early releases held whole rows."""
+
+_INTERN_POOL_SIZE: Final = 65_536
+
+
+class RequestResultCache:
+    """Encoded results by request id, oldest first."""
+
+    __slots__ = ("_max_bytes", "_results", "_size_bytes")
+
+    def __init__(self, max_bytes: int = MAX_RESULT_BYTES) -> None:
+        self._max_bytes = max_bytes
+        self._results: OrderedDict[str, bytes] = OrderedDict()
+        self._size_bytes = 0
+
+    def get(self, request_id: str) -> bytes | None:
+        return self._results.get(request_id)
+
+    def add(self, request_id: str, result: bytes) -> None:
+        """Store a result, evicting the oldest ones beyond the limits."""
+        self._size_bytes += len(result) - len(self._results.pop(request_id, b""))
+        self._results[request_id] = result
+        while len(self._results) > MAX_RESULTS or self._size_bytes > self._max_bytes:
+            self._size_bytes -= len(self._results.popitem(last=False)[1])
+
+    def dump(self) -> list[tuple[str, bytes]]:
+        """Return everything, oldest first."""
+        return list(self._results.items())
+
+    def load(self, entries: Iterable[tuple[str, bytes]]) -> None:
+        """Restore the results of earlier requests from (request id, result) pairs, as `dump` returns them."""
+        for request_id, result in entries:
+            self.add(request_id, result)
+
+
+class FieldInterner:
+    """Interns a table's `shared_texts` and `shared_values` fields in newly decoded rows.
+
+    Strings use `sys.intern`, which frees them with their last reference. Other values use one pool per field, because
+    values of different types can be equal (1 and 1.0) and must not be mixed up.
+    """
+
+    __slots__ = ("_texts", "_values")
+
+    def __init__(self, table: Table[Any]) -> None:
+        self._texts = [(field, attrgetter(field)) for field in table.shared_texts]
+        self._values: list[tuple[str, attrgetter[Any], dict[Any, Any]]] = [
+            (field, attrgetter(field), {}) for field in table.shared_values
+        ]
+
+    def intern(self, rows: Sequence[Any]) -> None:
+        """Intern the fields of rows in place.
+
+        The rows must not be referenced elsewhere yet; their values stay equal.
+        """
+        # Iterating field by field is three times as fast as row by row.
+        for field, get in self._texts:
+            for row in filter(get, rows):
+                force_setattr(row, field, sys.intern(get(row)))
+        for field, get, pool in self._values:
+            for row in filter(get, rows):
+                value = get(row)
+                force_setattr(row, field, pool.setdefault(value, value))
+            if len(pool) > _INTERN_POOL_SIZE:
+                pool.clear()
 
 
 class StoreState:

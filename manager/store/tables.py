@@ -80,7 +80,7 @@ class Table(Generic[T]):
         level: the feature level that introduced it. Below that, the API creates no rows, and control loops must not.
         is_derived: rows change only as a consequence of another row's change, so the audit log leaves them out.
         shared_texts, shared_values: the fields (strings; other types) whose values repeat across rows and are
-            interned; see `interning`.
+            interned; see `state.FieldInterner`.
     """
 
     number: int

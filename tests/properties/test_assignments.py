@@ -7,8 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.manager.dispatcher.assignments import AssignmentTracker
-from swarmpy.manager.dispatcher.templates import TaskTemplateCache
+from swarmpy.manager.dispatcher.assignments import AssignmentTracker, TaskTemplateCache
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import AppliedStateView

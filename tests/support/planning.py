@@ -16,10 +16,10 @@ from swarmpy.ids import new_id
 from swarmpy.manager.api.releases import control_update
 from swarmpy.manager.orchestrator.actions import Action
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
+from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.planner import reconcile_slots
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker, tracker_for
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot_tasks import creation_order
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.rows import TableRows
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TABLES, TASKS, T, Table

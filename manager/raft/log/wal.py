@@ -21,7 +21,6 @@ from swarmpy.manager.raft.log.crypt import StorageCipher
 from swarmpy.manager.raft.log.disk import Disk, File
 from swarmpy.manager.raft.log.errors import LogFailedError, disk_full_error, invalid_append_error, is_disk_full
 from swarmpy.manager.raft.log.replay import AppendPosition, ReplayedLog, WalSegment, segment_name
-from swarmpy.manager.raft.log.segment import encode_segment_start, zero_tail
 from swarmpy.manager.raft.types import NO_MEMBER, Entry, LogMetadata, PersistentRaftState, SnapshotMark
 
 DEFAULT_SEGMENT_BYTES: Final = 16 * 1024 * 1024
@@ -29,6 +28,8 @@ CONTROL_RESERVE_BYTES: Final = 8 * fr.SECTOR_BYTES  # reserved for snapshot mark
 _MARK_RESERVE_BYTES: Final = 4 * fr.SECTOR_BYTES  # the part only for snapshot marks, which free segments
 _SPARE: Final = "next.tmp"
 _log: Final = structlog.get_logger()
+
+_WIPE_BYTES: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -335,3 +336,37 @@ def _remove_temp_files(disk: Disk, directory: Path) -> None:
                 disk.unlink(directory / name)
             except OSError as error:
                 raise LogFailedError(directory / name, "removing", error) from error
+
+
+def encode_segment_start(
+    metadata: LogMetadata,
+    tail: WalEndState,
+    *,
+    salt: int,
+    number: int,
+    first_frame: int,
+    chain: int,
+    sealer: StorageCipher,
+) -> tuple[bytes, int]:
+    """Return a WAL segment's header and first frame, and the frame's checksum.
+
+    That frame repeats the log's metadata, the snapshot's metadata and the hard state, so that earlier segments can be
+    deleted. Its snapshot record never has the flag that discards earlier entries.
+    """
+    records = (rec.encode_metadata(metadata), rec.encode_mark(tail.mark), rec.encode_hard_state(tail.hard_state))
+    head, crc = fr.encode_frame(
+        b"".join(records), records=len(records), salt=salt, number=first_frame, chain=chain, sealer=sealer
+    )
+    header = fr.WalSegmentHeader(
+        fr.FORMAT_VERSION, sealer.codec, chain, salt, number, first_frame, tail.last_index + 1, len(head)
+    )
+    return fr.encode_segment_header(header) + head, crc
+
+
+def zero_tail(file: File, offset: int) -> None:
+    """Zero the remains of a torn frame, from `offset` to the end of the file."""
+    size = file.size()
+    for at in range(offset, size, _WIPE_BYTES):
+        part = file.pread(min(_WIPE_BYTES, size - at), at)
+        if part.strip(b"\0"):
+            file.pwrite(bytes(len(part)), at)

@@ -5,11 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.cli.flags.flag import Flag
-from swarmpy.cli.service.autoscaling_flags import AUTOSCALING_FLAGS
 from swarmpy.cli.service.list_flags import CAPABILITY_FLAGS, LIST_FLAGS
 from swarmpy.cli.service.mode import MODE_FLAGS
-from swarmpy.cli.service.release_flags import RELEASE_FLAGS
-from swarmpy.cli.service.route_flags import ROUTE_FLAG, TLS_FLAG
+from swarmpy.cli.service.policy_flags import AUTOSCALING_FLAGS, RELEASE_FLAGS, ROUTE_FLAG, TLS_FLAG
 from swarmpy.cli.service.scalar_flags import SCALAR_FLAGS
 
 _SPEC_FLAGS: Final = (*SCALAR_FLAGS, *CAPABILITY_FLAGS, *MODE_FLAGS, *RELEASE_FLAGS, *AUTOSCALING_FLAGS, TLS_FLAG)

@@ -9,11 +9,9 @@ from typing import Final
 import msgspec
 
 from swarmpy.cli.flags.values import FlagValues, usage_error
-from swarmpy.cli.service.autoscaling_flags import apply_autoscaling_flags
 from swarmpy.cli.service.list_flags import NO_NETWORK_NAMES, apply_list_flags
 from swarmpy.cli.service.mode import initial_mode
-from swarmpy.cli.service.release_flags import apply_release_flags
-from swarmpy.cli.service.route_flags import apply_route_flags
+from swarmpy.cli.service.policy_flags import apply_autoscaling_flags, apply_release_flags, apply_route_flags
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime

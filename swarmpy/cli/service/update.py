@@ -9,9 +9,9 @@ import click
 from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
-from swarmpy.cli.service.autoscaling_flags import settle_replicas
 from swarmpy.cli.service.flags import UNSUPPORTED_FLAGS, UPDATE_FLAGS
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver, parse_resolve_policy
+from swarmpy.cli.service.policy_flags import settle_replicas
 from swarmpy.cli.service.spec_builder import NON_SPEC_FLAGS, update_spec
 from swarmpy.cli.service.wait import print_if_unchanged, submit_change
 from swarmpy.cli.session import Session

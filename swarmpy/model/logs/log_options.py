@@ -13,8 +13,15 @@ from typing import Final
 from swarmpy import units
 from swarmpy.errors import SwarmError
 from swarmpy.model.logs.log_attributes import check_tag
-from swarmpy.model.logs.loki_options import parse_loki_labels, parse_loki_url
-from swarmpy.model.logs.receivers import TCP, UDP, parse_fluentd_address, parse_gelf_address, parse_syslog_address
+from swarmpy.model.logs.receivers import (
+    TCP,
+    UDP,
+    parse_fluentd_address,
+    parse_gelf_address,
+    parse_loki_labels,
+    parse_loki_url,
+    parse_syslog_address,
+)
 from swarmpy.model.pattern import parse_pattern
 from swarmpy.model.spec import LogDriver
 

@@ -5,10 +5,9 @@ A known field that has no effect in this release is rejected ("not supported yet
 
 from __future__ import annotations
 
-from swarmpy.model.validate.cluster import validate_cluster_spec
+from swarmpy.model.validate.cluster import validate_cluster_spec, validate_node_spec
 from swarmpy.model.validate.config import validate_config_spec, validate_secret_spec
 from swarmpy.model.validate.network import validate_local_network, validate_network_spec
-from swarmpy.model.validate.node import validate_node_spec
 from swarmpy.model.validate.service import validate_service
 from swarmpy.model.validate.standalone import validate_container
 

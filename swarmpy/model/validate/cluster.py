@@ -1,20 +1,22 @@
-"""Validation of the cluster's settings."""
+"""Validation of the cluster's settings, including the user port, and of node specs."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 from typing import Final
 
 from swarmpy import units
-from swarmpy.addresses import is_data_path_port
+from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, USER_PORT, is_data_path_port, is_ip_address
 from swarmpy.errors import Problem
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.node import NodeSpec
 from swarmpy.model.validate.checks import check_at_least, check_labels
+from swarmpy.model.validate.names import check_node_name
 from swarmpy.model.validate.network import MAX_PREFIX_LENGTH, MIN_PREFIX_LENGTH, check_subnet
 from swarmpy.model.validate.routes import check_edge
 from swarmpy.model.validate.sizes import check_sizes
-from swarmpy.model.validate.user_port import check_user_port
 
 MIN_HEARTBEAT_S: Final = 0.1
 MAX_HEARTBEAT_S: Final = 600.0
@@ -22,6 +24,10 @@ MIN_REMOVE_DEAD_MANAGERS_AFTER_S: Final = 60.0
 MIN_REBALANCE_AFTER_S: Final = 10.0
 MIN_CERT_EXPIRY_S: Final = 3600.0
 _NAME: Final = "default"
+
+MAX_USER_PORT_NAMES: Final = 32
+_LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_DNS_NAME: Final = re.compile(rf"(?:{_LABEL}\.)*{_LABEL}")
 
 
 def validate_cluster_spec(spec: ClusterSpec) -> list[Problem]:
@@ -84,3 +90,26 @@ def _check_address_pools(spec: ClusterSpec) -> Iterator[Problem]:
             "default_addr_mask",
             f"{spec.default_addr_mask} is out of range: use {MIN_PREFIX_LENGTH} to {MAX_PREFIX_LENGTH}",
         )
+
+
+def check_user_port(spec: ClusterSpec) -> Iterator[Problem]:
+    port, names = spec.access.port, spec.access.names
+    taken = {CONTROL_PORT: "nodes", CONTROL_PORT + BOOTSTRAP_OFFSET: "joining nodes"}
+    taken |= {spec.edge.http_port: "routes", spec.edge.https_port: "routes"}
+    if not 0 <= port <= 65535:
+        yield Problem("access.port", f"{port} is out of range: use 1 to 65535, or 0 to close the port")
+    elif port and port in taken:
+        yield Problem("access.port", f"{port} is the port for {taken[port]}: use another, such as {USER_PORT}")
+    if len(names) > MAX_USER_PORT_NAMES:
+        yield Problem("access.names", f"{len(names)} names are too many: use at most {MAX_USER_PORT_NAMES}")
+        return
+    for name in names:
+        if name.rpartition(".")[2] == "swarmpy":  # the gateway's certificate would pass for a node's
+            yield Problem("access.names", f"{name[:80]!r} is in the domain of node certificates: use another name")
+        elif not is_ip_address(name) and not (len(name) <= 253 and _DNS_NAME.fullmatch(name)):
+            yield Problem("access.names", f"{name[:80]!r} is invalid: use a lowercase DNS name or an IP address")
+
+
+def validate_node_spec(spec: NodeSpec) -> list[Problem]:
+    """Return every problem of a node's spec."""
+    return check_sizes(spec) or [*check_node_name("name", spec.name), *check_labels("labels", spec.labels)]

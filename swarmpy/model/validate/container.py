@@ -1,21 +1,29 @@
-"""Validation of a container spec: command, environment, user, stop settings and container-only fields."""
+"""Validation of a container spec: command, environment, user, stop settings, checks, and secret and config files."""
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem
 from swarmpy.linux.signals import parse_signal
+from swarmpy.model.endpoints import Transport
 from swarmpy.model.kernel import ULIMITS
-from swarmpy.model.spec import ContainerSpec, PortSpec, Ulimit
+from swarmpy.model.payloads import mounted_files
+from swarmpy.model.spec import ContainerSpec, FileReference, Healthcheck, PortSpec, Ulimit
 from swarmpy.model.states import Runtime
-from swarmpy.model.validate.checks import check_duration, check_labels, check_no_nul, unsupported_problem
-from swarmpy.model.validate.files import check_files
-from swarmpy.model.validate.health import check_health
+from swarmpy.model.validate.checks import (
+    check_at_least,
+    check_duration,
+    check_labels,
+    check_no_nul,
+    unsupported_problem,
+)
 from swarmpy.model.validate.isolation import check_isolation
 from swarmpy.model.validate.privileges import check_privileges
+from swarmpy.units import is_whole_number
 
 MAX_ENTRY_BYTES: Final = 131_071
 """The kernel's size limit for one argument or one environment variable."""
@@ -38,6 +46,16 @@ _CONTAINERS_ONLY: Final = (
 )
 _DEFAULT_SPEC: Final = ContainerSpec()
 _USER: Final = re.compile(r"(?:[a-zA-Z_][a-zA-Z0-9_.-]*\$?|\d{1,10})", re.ASCII)
+
+_HEALTH_FORMS: Final = "CMD with a command, CMD-SHELL with one line, HTTP with :PORT/PATH, TCP with :PORT, or NONE"
+_HTTP: Final = re.compile(r":(\d{1,5})(?:/[!-~]*)?", re.ASCII)
+_TCP: Final = re.compile(r":(\d{1,5})", re.ASCII)
+
+MAX_FILE_OWNER_ID: Final = 2**32 - 2
+"""The largest valid uid or gid; 2**32 - 1 means none."""
+
+MAX_FILE_MODE: Final = 2**32 - 1
+"""Any 32-bit mode is accepted: many clients send 600 for 0600, then compare it with the stored value."""
 
 
 def check_container(
@@ -135,3 +153,93 @@ def _check_ulimits(path: str, ulimits: tuple[Ulimit, ...]) -> Iterator[Problem]:
             yield Problem(
                 at, f"the soft limit {limit.soft} of {limit.name} is above the hard limit {limit.hard}: lower it"
             )
+
+
+def check_health(
+    path: str,
+    check: Healthcheck,
+    ports: tuple[PortSpec, ...],
+    *,
+    any_port: bool = False,
+    may_inherit: bool = False,
+) -> Iterator[Problem]:
+    """Check the test's syntax and timing, and that its port is one of `ports` (unless `any_port`)."""
+    match check.test:
+        case ("NONE",):
+            return
+        case () if may_inherit:
+            pass
+        case ():
+            yield Problem(f"{path}.test", f"is empty, so the other settings have no effect: use {_HEALTH_FORMS}")
+        case ("CMD", program, *_) if program:
+            pass
+        case ("CMD-SHELL", line) if line.strip():
+            pass
+        case ("HTTP", address):
+            yield from _check_probe_address(f"{path}.test", address, _HTTP, ":PORT/PATH", None if any_port else ports)
+        case ("TCP", address):
+            yield from _check_probe_address(f"{path}.test", address, _TCP, ":PORT", None if any_port else ports)
+        case _:
+            yield Problem(f"{path}.test", f"{list(check.test)} is not a valid test: use {_HEALTH_FORMS}")
+    for word in check.test:
+        yield from check_no_nul(f"{path}.test", word)
+    yield from check_duration(f"{path}.interval_s", check.interval_s)
+    yield from check_duration(f"{path}.timeout_s", check.timeout_s)
+    yield from check_at_least(f"{path}.retries", check.retries, 0)
+    yield from check_duration(f"{path}.start_period_s", check.start_period_s)
+    yield from check_duration(f"{path}.start_interval_s", check.start_interval_s)
+
+
+def _check_probe_address(
+    path: str, address: str, form: re.Pattern[str], shape: str, ports: tuple[PortSpec, ...] | None
+) -> Iterator[Problem]:
+    match = form.fullmatch(address)
+    if match is None:
+        yield Problem(path, f"{address!r} is not of the form {shape}: name a target port of the service")
+        return
+    if ports is None:
+        if not 0 < int(match[1]) < 65536:
+            yield Problem(path, f"port {match[1]} is out of range: use 1 to 65535")
+        return
+    targets = sorted({port.target for port in ports if port.transport is Transport.TCP})
+    if int(match[1]) not in targets:
+        known = ", ".join(map(str, targets)) or "none"
+        yield Problem(
+            path,
+            f"port {match[1]} is not a TCP target port of the service (it has {known}): publish it, or probe another "
+            "port",
+        )
+
+
+def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
+    """Check the paths, owners and modes of secret and config files, and that their paths do not conflict."""
+    for field in ("secrets", "configs"):
+        for number, reference in enumerate(getattr(container, field)):
+            yield from _check_file_reference(f"{path}.{field}[{number}]", reference)
+    mounts = {posixpath.normpath(mount.target) for mount in container.mounts}
+    taken: dict[str, str] = {}
+    for target, reference in mounted_files(container):
+        if target in mounts or target in taken:
+            other = taken.get(target, "a mount")
+            yield Problem(path, f"{reference.source} and {other} cannot both be at {target}: choose another target")
+        taken[target] = reference.source
+    # In this order a directory is followed directly by everything below it.
+    above = None
+    for target in sorted(taken, key=lambda one: one.split("/")):
+        if above is not None and target.startswith(above.rstrip("/") + "/"):
+            yield Problem(path, f"{taken[target]} cannot be at {target}: {above} is a file, {taken[above]}")
+        else:
+            above = target
+
+
+def _check_file_reference(path: str, reference: FileReference) -> Iterator[Problem]:
+    if not reference.source:
+        yield Problem(path, "has no source: name the secret or config")
+    yield from check_no_nul(path, reference.target)
+    if reference.target.endswith("/") or ".." in reference.target.split("/"):
+        yield Problem(path, f"{reference.target!r} is not a file path: use one such as /etc/app.conf")
+    for name, number in (("uid", reference.uid), ("gid", reference.gid)):
+        if not (is_whole_number(number) and int(number) <= MAX_FILE_OWNER_ID):
+            yield Problem(path, f"the {name} {number!r} is not a number from 0 to {MAX_FILE_OWNER_ID}")
+    if not 0 <= reference.mode <= MAX_FILE_MODE:
+        yield Problem(path, f"the mode {reference.mode:o} is out of range: use 0 to {MAX_FILE_MODE:o}")

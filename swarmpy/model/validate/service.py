@@ -1,4 +1,4 @@
-"""Validation of a service spec as a whole, including its name, mode and update settings."""
+"""Validation of a service spec as a whole, including its name, mode, update settings and templates."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from typing import Final
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.constraints import SERVICE, parse
 from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.placeholders import HOSTNAME_STEPS, NAMES, UnknownPlaceholderError, expand
 from swarmpy.model.schedule import load_timezone, next_run_after
-from swarmpy.model.spec import ServiceMode, ServiceSpec, UpdateConfig
+from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, ModeKind, UpdateOrder, enum_name
 from swarmpy.model.validate.autoscaling import check_autoscaling
 from swarmpy.model.validate.checks import check_at_least, check_duration, check_labels
@@ -19,9 +20,12 @@ from swarmpy.model.validate.release import check_release
 from swarmpy.model.validate.routes import check_routes
 from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
-from swarmpy.model.validate.templates import check_templates
+from swarmpy.template import TemplateStepBudget, TooManyStepsError
 
 MAX_REPLICAS: Final = 1_000_000
+
+SPEC_STEPS: Final = 50_000
+"""The budget that all templates of a spec share, so that many small ones cost no more than a large one."""
 
 
 def validate_service(spec: ServiceSpec) -> list[Problem]:
@@ -118,3 +122,30 @@ def _check_update_config(path: str, config: UpdateConfig) -> Iterator[Problem]:
         )
     if config.failure_action is FailureAction.ROLLBACK and path == "rollback":
         yield Problem(f"{path}.failure_action", "a rollback is never rolled back: use pause or continue")
+
+
+def check_templates(spec: ServiceSpec) -> Iterator[Problem]:
+    """Expand every template of the spec with the service's labels and sample values."""
+    container, fields, shared = spec.task.container, dict.fromkeys(NAMES, "1"), TemplateStepBudget(SPEC_STEPS)
+    templates = [("hostname", container.hostname, TemplateStepBudget(HOSTNAME_STEPS))]
+    templates += [(path, text, shared) for path, text in _templates(container)]
+    for path, text, steps in templates:
+        try:
+            expand(text, fields, spec.labels, steps=steps)
+        except UnknownPlaceholderError as error:
+            known = ", ".join(error.known)
+            yield Problem(f"task.container.{path}", f"unknown placeholder {error.name}: use one of {known}")
+        except TooManyStepsError as error:
+            yield Problem(f"task.container.{path}", error.message)
+            return
+
+
+def _templates(container: ContainerSpec) -> Iterator[tuple[str, str]]:
+    for number, pair in enumerate(container.env):
+        yield f"env[{number}]", pair.partition("=")[2]
+    for number, mount in enumerate(container.mounts):
+        yield f"mounts[{number}].source", mount.source
+        yield f"mounts[{number}].target", mount.target
+        yield f"mounts[{number}].options['subpath']", mount.options.get("subpath", "")
+        for field, pairs in (("driver_options", mount.driver_options), ("labels", mount.labels)):
+            yield from ((f"mounts[{number}].{field}[{name!r}]", value) for name, value in sorted(pairs.items()))

@@ -15,8 +15,7 @@ from swarmpy.manager.raft.node import RaftNode
 from swarmpy.manager.raft.proposals import PendingProposals
 from swarmpy.manager.raft.reads import PendingLinearizableReads
 from swarmpy.manager.raft.types import LogPosition
-from swarmpy.manager.store import requests
-from swarmpy.manager.store.state import StoreState
+from swarmpy.manager.store.state import RequestResultCache, StoreState
 from tests.sim.raft.planted import always, plant
 
 
@@ -132,7 +131,7 @@ plant("answer-first", "a follower answers before it has stored", (RaftNode, "pre
 plant("damage-torn", "a broken frame within the log is taken for its torn end", (replay, "find_frame", always(None)))
 plant("snapshot-unsynced", "a snapshot counts before it is synced", (SnapshotWriter, "finish", _snapshot_unsynced))
 plant("snapshot-members", "a snapshot names the members of now", (MembershipHistory, "at", _conf_of_now))
-plant("snapshot-requests", "request ids are not in snapshots", (requests.RequestResultCache, "dump", always([])))
+plant("snapshot-requests", "request ids are not in snapshots", (RequestResultCache, "dump", always([])))
 plant(
     "lost-acknowledged",
     "whose place is taken by another entry is told that it was made",

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.config import RaftCoreConfig
-from swarmpy.manager.raft.early_election import JITTER_S, campaign_delays_s
+from swarmpy.manager.raft.election import EARLY_ELECTION_JITTER_S, campaign_delays_s
 from swarmpy.manager.raft.log.snapshot_file import SnapshotReader
 from swarmpy.manager.raft.node import RaftNodeConfig
 from swarmpy.manager.raft.types import NO_MEMBER, ConfState, Message, RaftRole, SnapshotMark
@@ -87,7 +87,7 @@ class Cluster:
     async def _stand(self, run: Run, rank: int) -> None:
         """Campaign until a leader is elected, as the real driver does."""
         for pause_s in campaign_delays_s(rank):
-            await self.timeline.sleep(int((pause_s + self.rng.uniform(0, JITTER_S)) * 1e6))
+            await self.timeline.sleep(int((pause_s + self.rng.uniform(0, EARLY_ELECTION_JITTER_S)) * 1e6))
             if run.node.leader_id != NO_MEMBER:
                 return
             run.post(run.node.campaign)

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.logs.log_options import REMOTE_DRIVERS, parse_bool, parse_count, parse_seconds, parse_size
-from swarmpy.model.logs.loki_options import parse_loki_url
 from swarmpy.model.logs.receivers import (
     TLS,
     UDP,
@@ -24,6 +23,7 @@ from swarmpy.model.logs.receivers import (
     LogReceiver,
     parse_fluentd_address,
     parse_gelf_address,
+    parse_loki_url,
     parse_syslog_address,
 )
 from swarmpy.model.spec import LogDriver

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.model.logs.loki_options import DEFAULT_LABELS, LokiAddress, parse_loki_labels
+from swarmpy.model.logs.receivers import DEFAULT_LOKI_LABELS, LokiAddress, parse_loki_labels
 from swarmpy.worker.logs.format import LogLine
 from swarmpy.worker.logs.sending.connection import SEND_TIMEOUT_S, LogBatchRejectedError, LogReceiverConnection
 from swarmpy.worker.logs.sending.source import LogSource
@@ -35,7 +35,7 @@ REQUEST_BYTES: Final = 1024 * 1024
 
 def loki_encoder(source: LogSource, options: Mapping[str, str], *, hostname: str) -> Callable[[LogLine], list[bytes]]:
     """Return an encoder that turns each of a task's lines into a Loki stream object."""
-    templates = parse_loki_labels(options.get("loki-external-labels", DEFAULT_LABELS))
+    templates = parse_loki_labels(options.get("loki-external-labels", DEFAULT_LOKI_LABELS))
     labels = {
         **{name: source.tag({}, template) for name, template in templates.items()},
         **{_INVALID_LABEL_CHARACTERS.sub("_", name): value for name, value in source.attributes(options).items()},

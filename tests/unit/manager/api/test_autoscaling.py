@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.api.warnings import service_warnings
+from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.node import Node, NodeDescription

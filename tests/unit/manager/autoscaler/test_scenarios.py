@@ -18,8 +18,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.flags.values import FlagValues
-from swarmpy.cli.service.autoscaling_flags import settle_replicas
 from swarmpy.cli.service.flags import UPDATE_FLAGS
+from swarmpy.cli.service.policy_flags import settle_replicas
 from swarmpy.cli.service.spec_builder import update_spec
 from swarmpy.cli.service.update import update
 from swarmpy.manager.autoscaler.loop import Autoscaler

@@ -13,9 +13,8 @@ from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.certificates import orders
 from swarmpy.manager.certificates.acme_api import OrderProgress, RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.manager.certificates.keys import unseal_key
 from swarmpy.manager.certificates.loop import CertificateLoop
-from swarmpy.manager.certificates.rows import update_row
+from swarmpy.manager.certificates.rows import unseal_key, update_row
 from swarmpy.manager.certificates.schedule import DAY_S, HOUR_S, MAX_UNUSED, obsolete_rows, retry_delay_s
 from swarmpy.manager.certificates.status import route_statuses
 from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, NODES

@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.errors import Code, NotLeaderError, SwarmError
-from swarmpy.manager.membership.join import request_join
+from swarmpy.manager.membership.member_record import request_join
 from swarmpy.security.identity import Identity
 from tests.support.clock import FakeClock
 from tests.support.membership_server import MembershipServer, first_manager_identity, membership_server

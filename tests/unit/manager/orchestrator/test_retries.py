@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.client.convergence import Convergence
-from swarmpy.manager.api.retries import resume_update
+from swarmpy.manager.api.update_effects import resume_update
 from swarmpy.manager.orchestrator.history import expired_tasks
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.model import features

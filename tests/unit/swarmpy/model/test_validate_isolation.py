@@ -9,7 +9,7 @@ import pytest
 from swarmpy.model.spec import ContainerSpec, Healthcheck, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType, Runtime
 from swarmpy.model.validate.container import check_container
-from swarmpy.model.validate.templates import check_templates
+from swarmpy.model.validate.service import check_templates
 
 BIND, VOLUME, TMPFS = MountType.BIND, MountType.VOLUME, MountType.TMPFS
 

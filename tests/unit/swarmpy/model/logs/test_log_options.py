@@ -6,8 +6,14 @@ import pytest
 
 from swarmpy.model.logs.log_attributes import select_attributes
 from swarmpy.model.logs.log_options import drop_ignored_options, find_problems, needs_newer_release
-from swarmpy.model.logs.loki_options import LokiAddress, parse_loki_url
-from swarmpy.model.logs.receivers import LogReceiver, parse_fluentd_address, parse_gelf_address, parse_syslog_address
+from swarmpy.model.logs.receivers import (
+    LogReceiver,
+    LokiAddress,
+    parse_fluentd_address,
+    parse_gelf_address,
+    parse_loki_url,
+    parse_syslog_address,
+)
 from swarmpy.model.spec import LogDriver
 
 GELF = {"gelf-address": "udp://graylog:12201"}

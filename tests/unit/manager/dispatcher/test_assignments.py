@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from swarmpy.manager.dispatcher.templates import MAX_CACHE_BYTES, TaskTemplateCache
+from swarmpy.manager.dispatcher.assignments import MAX_TEMPLATE_CACHE_BYTES, TaskTemplateCache
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TOKENS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Grant, Role, Token
@@ -55,7 +55,7 @@ async def test_cache_size_is_bounded(view: StoreView) -> None:
     templates, first = TaskTemplateCache(), version(1)
     message = templates.get(view, first).message
     for number in range(2, 5):
-        templates.get(view, version(number, "x" * (MAX_CACHE_BYTES // 2)))
+        templates.get(view, version(number, "x" * (MAX_TEMPLATE_CACHE_BYTES // 2)))
     assert templates.get(view, first).message is not message
 
 

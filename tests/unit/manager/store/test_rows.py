@@ -7,7 +7,7 @@ from itertools import islice
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.manager.store.paging import SortedIds
+from swarmpy.manager.store.rows import SortedIds
 from tests.support.sampling import min_examples
 
 

@@ -6,13 +6,13 @@ from itertools import accumulate, pairwise
 
 import pytest
 
-from swarmpy.manager.raft.early_election import JITTER_S, campaign_delays_s
+from swarmpy.manager.raft.election import EARLY_ELECTION_JITTER_S, campaign_delays_s
 
 
 def test_members_campaign_in_order_of_id() -> None:
     firsts = [next(campaign_delays_s(rank)) for rank in range(5)]
     assert firsts[0] == 0.0
-    assert all(later - sooner > JITTER_S for sooner, later in pairwise(firsts))
+    assert all(later - sooner > EARLY_ELECTION_JITTER_S for sooner, later in pairwise(firsts))
 
 
 @pytest.mark.parametrize("rank", range(5))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.manager.allocator.endpoints import EndpointPools, allocate_endpoint
-from swarmpy.manager.allocator.ports import PortPool
+from swarmpy.manager.allocator.pools import PortPool
 from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceSpec

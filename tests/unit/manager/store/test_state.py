@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store import codec
-from swarmpy.manager.store.requests import MAX_RESULTS, RequestResultCache
+from swarmpy.manager.store.state import MAX_RESULTS, RequestResultCache
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction

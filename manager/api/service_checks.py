@@ -1,0 +1,146 @@
+"""Checks of a service spec against the cluster: its networks, its published ports, and whether it can be scheduled."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.manager.access.visibility import may_see
+from swarmpy.manager.api.resolve import find_referenced
+from swarmpy.manager.api.routes import route_warnings
+from swarmpy.manager.policy.data_moves import spec_warnings
+from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
+from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model import features
+from swarmpy.model.endpoints import PublishMode, ServicePort, published_ports_conflict
+from swarmpy.model.network import PREDEFINED
+from swarmpy.model.node import Node
+from swarmpy.model.required_capabilities import missing_capability_warning, needed_capabilities, provides
+from swarmpy.model.service import Service
+from swarmpy.model.spec import NetworkAttachment, ServiceSpec
+from swarmpy.model.states import enum_name
+from swarmpy.model.wishes import desired_node_ids
+
+
+def resolve_networks(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with ids in place of the names of networks.
+
+    Raises:
+        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name; FAILED_PRECONDITION while a manager's release is too old.
+    """
+    if not spec.task.networks:
+        return spec
+    check_feature_level(view, "services attached to networks")
+    resolved = resolve_attachments(view, spec.task.networks)
+    return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, networks=resolved))
+
+
+def resolve_attachments(view: StoreView, networks: tuple[NetworkAttachment, ...]) -> tuple[NetworkAttachment, ...]:
+    """Return the attachments with network names resolved to ids.
+
+    Raises:
+        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a bad name, or for one network attached under two names.
+    """
+    resolved = tuple(_resolve_attachment(view, attachment) for attachment in networks)
+    targets = [attachment.target for attachment in resolved]
+    for attachment, given in zip(resolved, networks, strict=True):
+        if targets.count(attachment.target) > 1:
+            raise invalid(f"network {given.target} is attached twice under different names: remove one")
+    return resolved
+
+
+def check_feature_level(view: StoreView, feature: str, needed: int = features.NETWORKS) -> None:
+    """Raise FAILED_PRECONDITION if the cluster's feature level is below `needed`, that is, a manager is too old."""
+    require_feature_level(get_cluster(view), feature, needed)
+
+
+def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> NetworkAttachment:
+    if attachment.target in PREDEFINED:
+        return attachment
+    return msgspec.structs.replace(attachment, target=find_referenced(view, NETWORKS, attachment.target).id)
+
+
+def check_ports(view: StoreView, spec: ServiceSpec, service_id: str) -> None:
+    """Reject a port that another service has requested or been allocated.
+
+    Two services may publish the same port in host mode, since their tasks are then placed on different nodes.
+
+    Raises:
+        SwarmError: ALREADY_EXISTS.
+    """
+    requested = [port for port in spec.endpoint.ports if port.published]
+    if not requested:
+        return
+    numbers = {port.published for port in requested}
+    for other in view.all(SERVICES):
+        if other.id == service_id:
+            continue
+        for other_port in _published_ports(other):
+            if other_port.published not in numbers:
+                continue
+            for port in requested:
+                if published_ports_conflict(port, other_port):
+                    mode_note = " in host mode" if other_port.mode is PublishMode.HOST else ""
+                    owner = f"service {other.name}" if may_see(other) else "a service of another stack"
+                    raise SwarmError(
+                        Code.ALREADY_EXISTS,
+                        f"port {port.published}/{enum_name(port.transport)} is already published{mode_note} by "
+                        f"{owner}: choose another port, or remove that service",
+                    )
+
+
+def _published_ports(service: Service) -> Iterator[ServicePort]:
+    """Yield the ports that a service requests, and those allocated to it dynamically.
+
+    A port that it no longer requests counts as free, even if the allocator has not released it yet.
+    """
+    requested = service.spec.endpoint.ports
+    yield from requested
+    dynamic = {(port.target, port.transport) for port in requested if port.publish and not port.published}
+    yield from (port for port in service.endpoint.ports if (port.target, port.transport) in dynamic)
+
+
+def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
+    """Return warnings for a spec that was just stored.
+
+    They say why no current node can run the service's tasks or serve its routes, and what happens to its data.
+    """
+    nodes = [n for n in view.all(NODES) if n.description.hostname]
+    if not nodes:
+        return []
+    warnings = [
+        missing_capability_warning(needed)
+        for needed in needed_capabilities(spec.task, required_capabilities_by_network(view))
+        if not any(provides(n.description.capabilities, needed) for n in nodes)
+    ]
+    if spec.mode.kind.is_global and not desired_node_ids(spec.task.placement, nodes):
+        warnings.append("no node is currently eligible for the service: its tasks start as soon as one is")
+    reserved = spec.task.reservations
+    if not any(_has_capacity(n, reserved.nano_cpus, reserved.memory_bytes) for n in nodes):
+        warnings.append(
+            "no node is large enough for the reservation "
+            f"({reserved.nano_cpus / 1e9:g} CPUs, {reserved.memory_bytes} bytes of memory): the tasks will wait"
+        )
+    before = next((service.previous_spec for service in view.find(SERVICES, "name", spec.name)), None)
+    warnings += spec_warnings(view, spec, before)
+    return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec)]
+
+
+def _autoscaling_warnings(spec: ServiceSpec) -> Iterator[str]:
+    if spec.autoscaling is None:
+        return
+    if not spec.mode.replicas:
+        yield "with 0 replicas the service is stopped, and neither load nor clients start it: scale it to 1"
+    elif spec.autoscaling.idle_after_s and any(one.target not in PREDEFINED for one in spec.task.networks):
+        yield (
+            "tasks that call the service over its networks neither keep it up nor wake it, so it can stop while they "
+            "use it: if there are any, let them use its route or published port, or remove the idle time"
+        )
+
+
+def _has_capacity(node: Node, nano_cpus: int, memory_bytes: int) -> bool:
+    have = node.description.resources
+    return have.nano_cpus >= nano_cpus and have.memory_bytes >= memory_bytes

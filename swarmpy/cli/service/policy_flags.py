@@ -1,0 +1,148 @@
+"""The service flags that Docker does not have: release policy and hook, autoscaling, and routes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.cli.flags.flag import Flag
+from swarmpy.cli.flags.values import FlagValues, usage_error
+from swarmpy.cli.service.scalar_flags import split_command
+from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.manual_scaling import check_manual_scaling
+from swarmpy.model.release import UpdateHook
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.parsing.autoscaling import NO_TARGETS, SETTINGS, PolicyFields, parse_targets
+from swarmpy.parsing.release import SETTINGS as RELEASE_SETTINGS
+from swarmpy.parsing.release import ReleaseFields
+from swarmpy.parsing.routes import merge_routes, parse_address, parse_route, parse_tls
+
+RELEASE_FLAGS: Final = (
+    Flag("before-update", "COMMAND", "Command to run once in a new version before it is rolled out; empty for none"),
+    Flag("before-update-timeout", "DURATION", "Maximum time for the --before-update command (default: 5m)"),
+    Flag("update-canary", "NUMBER|PERCENT|all|none", "Tasks that try a new version first; all is blue-green"),
+    Flag(
+        "update-canary-weight", "PERCENT|auto", "Share of the traffic for the canaries (default: auto, by task count)"
+    ),
+    Flag("update-promote", "DURATION|manual", "When to promote the canaries (default: manual)"),
+    Flag("update-max-errors", "PERCENT|none", "Roll back if a larger share of the new version's HTTP requests fails"),
+    Flag("update-max-latency", "DURATION|none", "Roll back if the new version's HTTP responses take longer"),
+    Flag("update-deadline", "DURATION", "Time without progress after which an update fails (default: 10m)"),
+)
+
+AUTOSCALING_FLAGS: Final = (
+    Flag(
+        "scale-on",
+        "TARGET",
+        "Load for one task: cpu=PERCENT, requests=PER_SECOND, connections=NUMBER or none",
+        many=True,
+    ),
+    Flag("replicas-min", "NUMBER", "Minimum number of tasks with --scale-on (default: 1)"),
+    Flag("replicas-max", "NUMBER", "Maximum number of tasks with --scale-on"),
+    Flag("scale-down-after", "DURATION", "How long the load must be lower before tasks are removed (default: 5m)"),
+    Flag("idle-after", "DURATION|none", "Stop all tasks after this long without traffic; the next client starts them"),
+)
+_SETTINGS_BY_FLAG: Final = {
+    "replicas-min": "min",
+    "replicas-max": "max",
+    "scale-down-after": "scale_down_after",
+    "idle-after": "idle_after",
+}
+
+ROUTE_FLAG: Final = Flag(
+    "route",
+    "ROUTE",
+    "HTTPS route: HOST[/PATH]:PORT[,OPTION...], with the options tls=MODE, strip-prefix, redirect-from=HOST, "
+    "allow=CIDR, basic-auth=SECRET, hsts[=DURATION], timeout=DURATION, maintenance, sticky, scheme=https, "
+    "http2=false and keep-redirects",
+    many=True,
+)
+TLS_FLAG: Final = Flag(
+    "tls",
+    "acme|internal|secret:NAME|off",
+    "Certificate source for the routes in this command, or else for all of the service's routes (default: acme)",
+)
+
+
+def apply_release_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
+    """Return `spec` with its release policy changed. Removing the canary also removes its weight and timer."""
+    fields: ReleaseFields = {"before_update": _apply_hook_flags(spec.release.before_update, flags)}
+    for name, parse in RELEASE_SETTINGS.items():
+        fields |= flags.parse(f"update-{name.replace('_', '-')}", parse) or {}
+    if not replace(spec.release, **fields).has_canary:
+        fields = {"canary_weight": 0.0, "promote_after_s": 0.0} | fields
+    return replace(spec, release=replace(spec.release, **fields))
+
+
+def _apply_hook_flags(hook: UpdateHook | None, flags: FlagValues) -> UpdateHook | None:
+    if (command := flags.parse("before-update", split_command)) is not None:
+        hook = replace(hook or UpdateHook(), command=command) if command else None
+    if (timeout_s := flags.duration_s("before-update-timeout")) is None:
+        return hook
+    if hook is None:
+        raise usage_error("--before-update-timeout requires --before-update")
+    return replace(hook, timeout_s=timeout_s)
+
+
+def apply_autoscaling_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
+    """Return `spec` with its autoscaling policy changed. `--scale-on` replaces all targets; `none` also the bounds."""
+    if not flags.any("scale-on", *_SETTINGS_BY_FLAG):
+        return spec
+    fields: PolicyFields = {}
+    if flags.any("scale-on"):
+        targets = {
+            name: value for given in flags.parse_items("scale-on", parse_targets) for name, value in given.items()
+        }
+        fields = NO_TARGETS | targets
+        if not targets:
+            fields |= {
+                "min_replicas": 0,
+                "max_replicas": 0,
+                "scale_down_after_s": AutoscalingPolicy().scale_down_after_s,
+            }
+    for flag, setting in _SETTINGS_BY_FLAG.items():
+        fields |= flags.parse(flag, SETTINGS[setting]) or {}
+    policy = replace(spec.autoscaling or AutoscalingPolicy(), **fields)
+    return replace(spec, autoscaling=None if policy == AutoscalingPolicy() else policy)
+
+
+def settle_replicas(service: Service, spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
+    """Return a service's updated `spec`, with the autoscaler's last count if the update removes its targets.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION if `--replicas` would have no effect.
+    """
+    if flags.any("replicas"):
+        check_manual_scaling(service.spec, spec)
+    elif service.spec.follows_load and not spec.follows_load and service.desired_replicas:
+        return replace(spec, mode=replace(spec.mode, replicas=service.desired_replicas))
+    return spec
+
+
+def apply_route_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
+    """Return `spec` with its routes changed. `--tls` applies to the routes given with it, or else to all."""
+    routes = {(route.host, route.path): route for route in spec.routes}
+    for key in dict.fromkeys(flags.parse_items("route-rm", _parse_removed)):
+        if routes.pop(key, None) is None:
+            known = ", ".join(route.address for route in spec.routes) or "none"
+            raise usage_error(f"service {spec.name} has no route {''.join(key).removesuffix('/')}; it has: {known}")
+    kept = list(routes.values())
+    added = [*flags.parse_items("route", parse_route), *flags.parse_items("route-add", parse_route)]
+    if tls := flags.parse("tls", parse_tls):
+        if added:
+            added = [tls | fields for fields in added]
+        elif kept:
+            kept = [replace(route, **tls) for route in kept]
+        else:
+            raise usage_error("--tls applies to routes, and the service has none: add one, or remove --tls")
+    return replace(spec, routes=merge_routes(kept, added))
+
+
+def _parse_removed(text: str) -> tuple[str, str]:
+    """Parse `HOST[/PATH]`. The text that added the route, with its port and options, is accepted too."""
+    if ":" not in text:
+        return parse_address(text)
+    fields = parse_route(text)
+    return fields["host"], fields["path"]
