@@ -62,7 +62,7 @@ class AlertLoop:
         while True:
             with self._store.watch(ALERT_RECEIVERS) as watch:
                 view = self._store.view()
-                if view.all(ALERT_RECEIVERS) or view.all(ALERTS):
+                if len(view.all(ALERT_RECEIVERS)) or len(view.all(ALERTS)):
                     await self._reconcile(timers)
                     await wait_with_timeout(self._clock, CHECK_INTERVAL_S, watch.wait())
                 else:

@@ -237,6 +237,18 @@ async def test_a_hook_finds_the_data_of_a_replica_that_outlived_the_first_slot()
         assert (first.node_id != "n3", [claim.node_id for claim in binding if claim.slot == 2]) == (True, ["n3"])
 
 
+async def test_an_update_does_not_skip_its_hook_while_the_hook_loop_is_down():
+    async with swarm() as s:
+        async with run_control_loops(Orchestrator(s.store, clock=s.clock, random_bytes=s.random)):
+            await s.update(spec(2))
+            await s.wait(10 * HOOK.timeout_s)
+            assert s.serving() == [1]
+        async with s.leader():
+            await s.wait()
+            await s.end_hook()
+            assert s.serving() == [2]
+
+
 @pytest.mark.parametrize("action", [ReleaseAction.PAUSE, ReleaseAction.ABORT])
 async def test_no_hook_starts_once_a_pause_or_an_abort_was_accepted(action):
     async with swarm() as s:

@@ -252,3 +252,10 @@ async def test_everything_is_forgotten_with_leadership(leader):
     await asyncio.wait([loop])
     web = await leader.service(WEB)
     assert (web.usage, web.totals.requests, leader.stats.history(WEB, 3600)) == (Usage(), 0, [])
+
+
+async def test_the_autoscaler_gets_no_stale_sample_while_the_stats_loop_is_down(leader):
+    leader.report("n1", w1=0.1)
+    assert leader.stats.samples().keys() == {"n1"}
+    await leader.clock.advance(60)
+    assert leader.stats.samples() == {}
