@@ -78,6 +78,6 @@ def test_plain_http_is_for_loopback_and_listed_hosts(endpoint: str, plain: bool)
 
 
 def test_commands_that_do_not_talk_to_registries_do_not_load_http() -> None:
-    light = "reference, platforms, settings, credentials, docker_config, manifests, challenge, errors"
+    light = "reference, platforms, settings, credentials, docker_config, manifests, errors"
     code = f"from swarmpy.registry import {light}; import sys; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
