@@ -44,13 +44,10 @@ from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.api.audit import AuditServicer, AuditWriter
 from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
-from swarmpy.manager.api.containers import ContainerAttachments
-from swarmpy.manager.api.containers_servicer import AttachmentsServicer
+from swarmpy.manager.api.containers import AttachmentsServicer, ContainerAttachments
 from swarmpy.manager.api.event_history import EventHistory
-from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder
-from swarmpy.manager.api.forwarding_checks import check_storable
-from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
-from swarmpy.manager.api.payloads_servicer import PayloadsServicer
+from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder, check_storable
+from swarmpy.manager.api.payloads import PayloadsServicer, SecretAndConfigDataProvider
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.servicer import ControlServicer, HealthServicer

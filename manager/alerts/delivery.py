@@ -1,4 +1,4 @@
-"""Delivery to each receiver: its queued messages in order, or its heartbeats."""
+"""Delivery to each receiver, at its encrypted URL: its queued messages in order, or its heartbeats."""
 
 from __future__ import annotations
 
@@ -13,16 +13,19 @@ import structlog
 from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.ids import RandomBytes
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
 from swarmpy.manager.alerts.messages import WebhookMessage, alert_message
 from swarmpy.manager.alerts.policy import next_to_send
-from swarmpy.manager.alerts.urls import unseal_url
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
+from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
+from swarmpy.model.cluster import Cluster
+from swarmpy.security import sealing
 
 HEARTBEAT_INTERVAL_S: Final = 60.0
 FIRST_RETRY_S: Final = 1.0
@@ -161,6 +164,23 @@ class AlertSender:
             except SwarmError as error:
                 _log.info("alert_write_failed", reason=error.message)
                 await self._clock.sleep(FIRST_RETRY_S)
+
+
+def seal_url(tx: Transaction, receiver_id: str, url: str, random_bytes: RandomBytes) -> bytes:
+    """Encrypt a URL for one receiver."""
+    return sealing.seal(ensure_data_key(tx, random_bytes), _purpose(receiver_id), url.encode(), random_bytes)
+
+
+def unseal_url(cluster: Cluster, receiver: AlertReceiver) -> str:
+    """Return a receiver's URL. Raises WebhookDeliveryError if it cannot be decrypted."""
+    url = sealing.unseal(cluster.data_key, _purpose(receiver.id), receiver.sealed_url)
+    if url is None:
+        raise WebhookDeliveryError("the stored URL cannot be decrypted; remove the receiver and add it again")
+    return url.decode()
+
+
+def _purpose(receiver_id: str) -> str:
+    return f"alert-receiver/{receiver_id}"
 
 
 def _mark_sent(sent: Alert, tx: Transaction) -> None:

@@ -13,10 +13,10 @@ from swarmpy.api.v1 import alerts_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.alerts.delivery import seal_url, unseal_url
 from swarmpy.manager.alerts.messages import sample_message
-from swarmpy.manager.alerts.urls import seal_url, unseal_url
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
-from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS

@@ -15,7 +15,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.api.forwarding import LeaderForwarder
-from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import AUDIT_LOG_HEAD
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final, cast
 
 import msgspec
 
+from swarmpy.api.v1 import attachments_pb2 as pb
+from swarmpy.api.v1 import attachments_pb2_grpc
+from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.manager.api.cluster import require_spec_features
@@ -25,6 +28,7 @@ from swarmpy.model.required_capabilities import network_capability
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.states import NetworkDriver, NodeState
 from swarmpy.model.subnets import check_address
+from swarmpy.rpc.convert import from_proto, to_proto
 
 ALLOCATION_TIMEOUT_S: Final = 5.0
 _NO_ADDRESS: Final = "timed out waiting for the managers to allocate an address for the container: try again"
@@ -144,6 +148,33 @@ def delete_node_attachments(tx: Transaction, node_id: str, limit: int = MAX_CHAN
     for row in rows[:limit]:
         tx.delete(ATTACHMENTS, row.id)
     return len(rows) > limit
+
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+
+class AttachmentsServicer(attachments_pb2_grpc.AttachmentsServicer):
+    """Serves workers' requests to attach standalone containers to networks.
+
+    Args:
+        caller: returns the id of the calling node, given the RPC context.
+    """
+
+    def __init__(self, containers: ContainerAttachments, caller: Callable[[Any], str]) -> None:
+        self._containers, self._caller = containers, caller
+
+    async def Attach(self, request: pb.AttachRequest, context: Any) -> pb.AttachResponse:
+        desired = from_proto(request.container, ContainerAttachment)
+        row, networks = await self._containers.attach(self._caller(context), desired)
+        return pb.AttachResponse(
+            container=cast(types.ContainerAttachment, to_proto(row)),
+            networks=[cast(types.NetworkRow, to_proto(network)) for network in networks],
+        )
+
+    async def KeepAttached(self, request: pb.KeepAttachedRequest, context: Any) -> pb.KeepAttachedResponse:
+        reported = [from_proto(one, ContainerAttachment) for one in request.containers]
+        result = await self._containers.sync(self._caller(context), reported, request.revision)
+        return pb.KeepAttachedResponse(revision=result.revision, again=result.again, unknown=result.unknown)
 
 
 def _is_node_up(view: StoreView, node_id: str) -> bool:

@@ -19,12 +19,12 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.visibility import may_see, unfiltered
 from swarmpy.manager.api.configs_secrets import ConfigOrSecretKind, without_data
 from swarmpy.manager.api.payloads import encrypt_if_secret, read_plaintext, uses_object
+from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.release_checks import promotion_warnings
 from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.routes import check_new_secret_data
 from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.api.services import ServicesApi
-from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import PAYLOADS, SERVICES
 from swarmpy.manager.store.transaction import Transaction

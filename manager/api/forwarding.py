@@ -8,16 +8,28 @@ error. The request id makes those retries idempotent.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager, aclosing
 from typing import Any, Final, Protocol, TypeVar
 
 import grpc
 import grpc.aio
 import tenacity
+from google.protobuf.message import Message
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, NotLeaderError, SwarmError, precondition
+from swarmpy.errors import Code, InvalidSpecError, NotLeaderError, Problem, SwarmError, precondition
+from swarmpy.manager.api.cluster import require_spec_features
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.model import features, validate
+from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.config import ConfigSpec
+from swarmpy.model.network import NetworkSpec
+from swarmpy.model.required_levels import Spec
+from swarmpy.model.secret import SecretSpec
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import CODE_KEY, CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY, to_error
 
@@ -28,6 +40,17 @@ CALLER_KEY: Final = "swarmpy-caller"  # metadata of a relayed call: the node tha
 DEFAULT_TIMEOUT_S: Final = 30.0  # timeout for a caller that set no deadline
 FIRST_RETRY_DELAY_S: Final = 0.01
 DEADLINE_MARGIN_S: Final = 0.05  # give up this long before the caller's deadline, so that it gets the real error
+
+_SPECS: Final[Mapping[str, tuple[type[Spec], Callable[[Any], list[Problem]] | None]]] = {
+    "ServiceSpec": (ServiceSpec, validate.validate_service),
+    "NetworkSpec": (NetworkSpec, validate.validate_network_spec),
+    "ClusterSpec": (ClusterSpec, validate.validate_cluster_spec),
+    # An update of labels leaves out the data, so only the leader can validate these.
+    "ConfigSpec": (ConfigSpec, None),
+    "SecretSpec": (SecretSpec, None),
+    "ContainerAttachment": (ContainerAttachment, None),
+}
+"""The messages that requests ask to store, with their structs and validators."""
 
 
 class LeadershipView(Protocol):
@@ -267,6 +290,25 @@ def no_leader_error() -> SwarmError:
         "no leader: an election is in progress, or more than half of the managers are unreachable; see `swarmpy "
         "swarm status`, and try again",
     )
+
+
+def check_storable(view: StoreView, request: Message) -> None:
+    """Reject a request whose specs are invalid or use features that some manager in the cluster does not support yet.
+
+    Specs are validated too, because an older leader lacks the current limits.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION or INVALID_ARGUMENT; UNAVAILABLE while this manager has no state yet.
+    """
+    specs = [value for _, value in request.ListFields() if isinstance(value, Message)]
+    for message in specs:
+        if message.DESCRIPTOR.name not in _SPECS or get_cluster(view).feature_level >= features.LEVEL:
+            continue
+        kind, validator = _SPECS[message.DESCRIPTOR.name]
+        spec = from_proto(message, kind)
+        if validator is not None and (problems := validator(spec)):
+            raise InvalidSpecError(problems)
+        require_spec_features(get_cluster(view), spec)
 
 
 def _expire(waiting: asyncio.Timeout) -> None:

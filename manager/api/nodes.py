@@ -11,8 +11,8 @@ from swarmpy.clock import Clock
 from swarmpy.errors import InvalidSpecError, SwarmError, precondition
 from swarmpy.manager.api.containers import delete_node_attachments
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
+from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_node
-from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.policy.data_moves import node_warnings, replica_data
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES

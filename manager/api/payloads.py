@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 import msgspec
 
-from swarmpy.errors import not_found, precondition
+from swarmpy.api.v1 import payloads_pb2 as pb
+from swarmpy.api.v1 import payloads_pb2_grpc
+from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.api.resolve import find_referenced
-from swarmpy.manager.api.secret_encryption import seal, unseal
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS, Table
@@ -19,6 +21,7 @@ from swarmpy.model.config import Config
 from swarmpy.model.payloads import mounted_files
 from swarmpy.model.secret import Secret
 from swarmpy.model.spec import FileReference, ServiceSpec, TaskSpec
+from swarmpy.security import sealing
 
 T = TypeVar("T", bound=Config | Secret)
 
@@ -59,6 +62,19 @@ def uses_object(task: TaskSpec, object_id: str) -> bool:
     return any(reference.payload.startswith(f"{object_id}.") for _, reference in mounted_files(task.container))
 
 
+def seal(key: bytes, payload: str, data: bytes, random_bytes: RandomBytes) -> bytes:
+    """Encrypt `data`, binding the ciphertext to the payload id."""
+    return sealing.seal(key, payload, data, random_bytes)
+
+
+def unseal(key: bytes, payload: str, sealed: bytes) -> bytes:
+    """Decrypt a secret's data. Raises CORRUPT if it was encrypted with another key or for another payload."""
+    data = sealing.unseal(key, payload, sealed)
+    if data is None:
+        raise SwarmError(Code.CORRUPT, f"cannot decrypt payload {payload}: recreate its secret")
+    return data
+
+
 def encrypt_if_secret(tx: Transaction, row: T, random_bytes: RandomBytes) -> T:
     """Return a secret with its data encrypted, or a config unchanged."""
     if not isinstance(row, Secret):
@@ -91,6 +107,20 @@ class SecretAndConfigDataProvider:
                 is_secret = isinstance(row, Secret)
                 return unseal(get_cluster(view).data_key, wanted, former.data) if is_secret else former.data
         raise not_found(f"no task of this node needs the payload {wanted!r}, or it was removed")
+
+
+class PayloadsServicer(payloads_pb2_grpc.PayloadsServicer):
+    """Serves workers' requests for config and secret data.
+
+    Args:
+        caller: returns the id of the calling node, given the RPC context.
+    """
+
+    def __init__(self, payloads: SecretAndConfigDataProvider, caller: Callable[[Any], str]) -> None:
+        self._payloads, self._caller = payloads, caller
+
+    async def GetPayload(self, request: pb.GetPayloadRequest, context: Any) -> pb.GetPayloadResponse:  # noqa: N802  # the proto's name
+        return pb.GetPayloadResponse(data=self._payloads.get(self._caller(context), request.id))
 
 
 def _is_needed(view: StoreView, node_id: str, payload_id: str) -> bool:

@@ -16,12 +16,12 @@ from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy, spec_digest
+from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.release_checks import rollback_warnings
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.service_checks import check_feature_level, service_warnings
 from swarmpy.manager.api.services import restore_spec
-from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.policy.history import current_entry, earlier_versions, spec_to_restore
 from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings

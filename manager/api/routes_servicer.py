@@ -12,7 +12,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
-from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.certificates.needs import Need, needed_certificates
 from swarmpy.manager.certificates.orders import EdgeNodes
 from swarmpy.manager.certificates.rows import update_row

@@ -19,20 +19,19 @@ from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi, without_data
+from swarmpy.manager.api.data_overrides import acknowledge_data, override_member_wait, release_claims
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
 from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.logs import LogSubscriptionBroker, read_logs
-from swarmpy.manager.api.members import override_member_wait
 from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
 from swarmpy.manager.api.paging import fill_page
+from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.raft_status import RaftStatusReporter
-from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.api.tasks import TasksApi
-from swarmpy.manager.api.volume_claims import acknowledge_data, release_claims
 from swarmpy.manager.api.watch import watch
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.interface import ApiStore

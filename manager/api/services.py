@@ -13,11 +13,13 @@ from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondi
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
+from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.release_checks import (
     check_canary_endpoints,
     promotion_warnings,
@@ -29,9 +31,7 @@ from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_undo_has_effect
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.service_checks import check_feature_level, check_ports, resolve_networks, service_warnings
-from swarmpy.manager.api.status import service_status
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs
-from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import amend_history, archive_version, earlier_versions, version_origin
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
@@ -39,9 +39,9 @@ from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features
 from swarmpy.model.hook import HookState, hook_job_name, is_hook_job, owner_name
 from swarmpy.model.restrictions import keep_restrictions
@@ -49,6 +49,7 @@ from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, UpdateStatus, version_id
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
+from swarmpy.model.task_counts import count_tasks
 from swarmpy.model.template import target_ports
 from swarmpy.model.validate import validate_service
 
@@ -388,6 +389,15 @@ def _mark_rolling_back(service: Service) -> Service:
 def task_template(spec: ServiceSpec) -> tuple[object, ...]:
     """Return the parts of a spec that define a task. Specs with equal templates have interchangeable tasks."""
     return (spec.task, target_ports(spec))
+
+
+def service_status(view: StoreView, service: Service) -> pb.ServiceStatus:
+    view = unfiltered(view)  # whoever sees the service sees its tasks
+    tasks = view.find(TASKS, "service_id", service.id)
+    counts = count_tasks(service, tasks, lambda node_id: view.get(NODES, node_id), lambda: view.all(NODES))
+    return pb.ServiceStatus(
+        desired=counts.desired, running=counts.running, ready=counts.ready, completed=counts.completed
+    )
 
 
 def _new_version(

@@ -11,11 +11,10 @@ from swarmpy.api.v1 import sso_pb2 as pb
 from swarmpy.api.v1 import sso_pb2_grpc
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.api.preconditions import check_version, checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.api.sso_logins import SsoLogins, secret_purpose
 from swarmpy.manager.api.users import require_grant_features
-from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SSO_ISSUERS

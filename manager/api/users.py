@@ -17,9 +17,8 @@ from swarmpy.manager.access.authentication import grants_of
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.paging import read_page
-from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.api.preconditions import check_version, checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
-from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction

@@ -1,4 +1,4 @@
-"""The part of the store that API handlers use."""
+"""The store's two interfaces: what it needs from the Raft log, and what API handlers may use of it."""
 
 from __future__ import annotations
 
@@ -12,6 +12,20 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch
 
 R = TypeVar("R")
+
+
+class Proposer(Protocol):
+    """Appends bytes to the replicated log, which passes committed entries back through `Store.apply`."""
+
+    async def propose(self, data: bytes) -> object:
+        """Return once the entry is committed and has been passed to `Store.apply` on the store's event loop.
+
+        Calls may overlap; entries enter the log in call order. The return value is ignored.
+
+        Raises:
+            SwarmError: NOT_LEADER or UNAVAILABLE. The entry may still be committed later. The store tolerates that,
+                because each entry names the state that it is based on.
+        """
 
 
 class ApiStore(Protocol):

@@ -12,9 +12,9 @@ import structlog
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.chunks import iter_chunks
 from swarmpy.manager.store import codec
+from swarmpy.manager.store.interface import Proposer
 from swarmpy.manager.store.limits import StoreLimits
 from swarmpy.manager.store.overlay import PendingWritesView
-from swarmpy.manager.store.proposer import Proposer
 from swarmpy.manager.store.queue import PendingTransaction, ProposedEntry, TransactionQueue
 from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
 from swarmpy.manager.store.state import StoreState

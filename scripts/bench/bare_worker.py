@@ -22,8 +22,7 @@ from swarmpy.rpc.dial import PING_S, manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
 from swarmpy.worker.session import messages
-from swarmpy.worker.session.manager_selector import ManagerSelector
-from swarmpy.worker.session.session import RETRY_CAP_S, SessionCall, ping_interval_s
+from swarmpy.worker.session.session import RETRY_CAP_S, ManagerSelector, SessionCall, ping_interval_s
 
 STARTS: Final = "starts"
 _HEARTBEAT: Final = messages.heartbeat()

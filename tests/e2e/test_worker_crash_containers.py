@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from scripts.cluster import Node, until
 from scripts.cluster.node import PROGRAM
-from scripts.cluster.processes import is_running, wait_for
+from scripts.cluster.processes import is_running
 from tests.support import docker_registry
 from tests.support.images import busybox_image, push
 from tests.support.single_node import single_node
@@ -111,7 +111,7 @@ async def test_exit_while_worker_is_down_is_fully_reported(node: Node, image: st
         node.kill(process)
     for pid in pids:
         os.kill(pid, signal.SIGUSR1)
-    await asyncio.to_thread(wait_for, lambda: not any(map(is_running, pids)), "both have ended")
+    await until(lambda: not any(map(is_running, pids)), what="both have ended")
     node.start()
     await node.ready()
 

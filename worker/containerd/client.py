@@ -14,11 +14,10 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.containerd.api.version_pb2_grpc import VersionStub
 from swarmpy.worker.containerd.containers import Containers
 from swarmpy.worker.containerd.content import ContentStoreClient
-from swarmpy.worker.containerd.diffs import LayerDiffClient
 from swarmpy.worker.containerd.events import Events
 from swarmpy.worker.containerd.images import Images
 from swarmpy.worker.containerd.leases import LeasesClient
-from swarmpy.worker.containerd.snapshots import SnapshotsClient
+from swarmpy.worker.containerd.snapshots import LayerDiffClient, SnapshotsClient
 from swarmpy.worker.containerd.system import IntrospectionClient, NamespacesClient
 from swarmpy.worker.containerd.tasks import Tasks
 from swarmpy.worker.containerd.transport import LEASE_KEY, NAMESPACE_KEY, Metadata, Transport, open_channel

@@ -1,23 +1,47 @@
-"""Client for containerd's snapshots: image layers and containers' writable layers, managed by a storage driver."""
+"""Clients for containerd's snapshots, which are image layers and containers' writable layers, and for their diffs.
+
+A storage driver manages the snapshots. The diff service applies a layer to one, or creates a layer from one.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from google.protobuf.field_mask_pb2 import FieldMask
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.worker.containerd.api import diff_pb2
 from swarmpy.worker.containerd.api import snapshots_pb2 as pb
+from swarmpy.worker.containerd.api.diff_pb2_grpc import DiffStub
 from swarmpy.worker.containerd.api.snapshots_pb2_grpc import SnapshotsStub
-from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, mounts_from_proto, to_unix_time
-from swarmpy.worker.containerd.types import NO_LABELS, Mount, Snapshot, SnapshotKind, SnapshotUsage
+from swarmpy.worker.containerd.transport import (
+    SLOW_TIMEOUT_S,
+    Transport,
+    descriptor_from_proto,
+    descriptor_to_proto,
+    mounts_from_proto,
+    mounts_to_proto,
+    to_unix_time,
+)
+from swarmpy.worker.containerd.types import (
+    LAYER_GZIP,
+    NO_LABELS,
+    Descriptor,
+    Mount,
+    Snapshot,
+    SnapshotKind,
+    SnapshotUsage,
+)
 
 _KINDS: Final = {
     pb.VIEW: SnapshotKind.VIEW,
     pb.ACTIVE: SnapshotKind.ACTIVE,
     pb.COMMITTED: SnapshotKind.COMMITTED,
 }
+
+_LAYER_TIMEOUT_S: Final = 1800.0
+"""Timeout that allows for the largest layers on the slowest disks."""
 
 
 class SnapshotsClient:
@@ -109,6 +133,38 @@ class SnapshotsClient:
         except SwarmError as error:
             if error.code is not Code.NOT_SUPPORTED:
                 raise
+
+
+class LayerDiffClient:
+    """Applies layers to snapshots, and creates layers from them."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._stub = DiffStub(transport.channel)
+
+    async def apply(self, layer: Descriptor, mounts: Sequence[Mount]) -> Descriptor:
+        """Unpack a stored layer onto `mounts`. Return its uncompressed descriptor, whose digest is the diff ID."""
+        request = diff_pb2.ApplyRequest(diff=descriptor_to_proto(layer), mounts=mounts_to_proto(mounts))
+        response = await self._transport.call(
+            self._stub.Apply, request, f"unpack layer {layer.digest}", _LAYER_TIMEOUT_S
+        )
+        return descriptor_from_proto(response.applied)
+
+    async def compare(
+        self,
+        left: Sequence[Mount],
+        right: Sequence[Mount],
+        *,
+        media_type: str = LAYER_GZIP,
+        ref: str = "",
+        labels: Mapping[str, str] = NO_LABELS,
+    ) -> Descriptor:
+        """Create a layer in the content store with the changes from `left` to `right`."""
+        request = diff_pb2.DiffRequest(
+            left=mounts_to_proto(left), right=mounts_to_proto(right), media_type=media_type, ref=ref, labels=labels
+        )
+        response = await self._transport.call(self._stub.Diff, request, "create a layer", _LAYER_TIMEOUT_S)
+        return descriptor_from_proto(response.diff)
 
 
 def _snapshot_from_proto(message: pb.Info) -> Snapshot:

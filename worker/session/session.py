@@ -22,7 +22,7 @@ from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, NotLeaderError, SwarmError
 from swarmpy.model.node import NodeDescription, NodeSecurity
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.status import connect_failure_reason, to_error
@@ -35,7 +35,6 @@ from swarmpy.worker.session.dns_queries import SessionDnsQueries
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 from swarmpy.worker.session.heartbeat_thread import HeartbeatThread
 from swarmpy.worker.session.local_node import SessionCallbacks, SessionHelloInfo
-from swarmpy.worker.session.manager_selector import ManagerSelector
 from swarmpy.worker.session.outbox import Outbox
 from swarmpy.worker.session.role import NodeRemovalDetector
 from swarmpy.worker.session.stats.reporters import SessionStatsReporter, TakeVersionCounts, VersionCountsReporter
@@ -68,6 +67,47 @@ def ping_interval_s(heartbeat_s: float) -> float:
     A ping costs a manager as much as a heartbeat, and a new leader waits six periods for the node.
     """
     return min(max(PING_S, heartbeat_s), MAX_PING_INTERVAL_S)
+
+
+class ManagerSelector:
+    """Picks managers round-robin, but follows a leader redirect first.
+
+    The known addresses may all be stale, so addresses returned by a follower are added to the candidates.
+    """
+
+    def __init__(self) -> None:
+        self._index = self._failures = 0
+        self._redirect = ""
+        self._discovered: tuple[str, ...] = ()
+
+    def next(self, managers: Sequence[str]) -> str:
+        """Return the next address to try. `managers` is the current list and must not be empty."""
+        if self._redirect:
+            address, self._redirect = self._redirect, ""
+            return address
+        self._index += 1
+        candidates = self._candidates(managers)
+        return candidates[(self._index - 1) % len(candidates)]
+
+    def record_end(self, error: SwarmError, managers: Sequence[str], *, settled: bool) -> int:
+        """Record how a session ended. Return 0 to retry at once, or after a failed round, the number of such rounds.
+
+        A round is one attempt per candidate; only consecutive failures count.
+
+        Args:
+            settled: the session stayed open for a while. One that ends immediately counts as a failed attempt.
+        """
+        if settled:
+            self._discovered = ()
+        self._redirect = ""
+        if isinstance(error, NotLeaderError):
+            self._redirect, self._discovered = error.leader, error.managers
+        self._failures = 0 if settled else self._failures + 1
+        rounds, rest = divmod(self._failures, len(self._candidates(managers)))
+        return rounds if not rest else 0
+
+    def _candidates(self, managers: Sequence[str]) -> tuple[str, ...]:
+        return (*managers, *(address for address in self._discovered if address not in managers))
 
 
 class Session:

@@ -11,12 +11,12 @@ from swarmpy.cli.lazy import LazyCommandEntry, LazyGroup
 _PACKAGE: Final = "swarmpy.cli.container"
 COMMANDS: Final = {
     "attach": LazyCommandEntry(f"{_PACKAGE}.exec_attach:attach", "Attach to a running container"),
-    "commit": LazyCommandEntry(f"{_PACKAGE}.commit:commit", "Create an image from a container's changes"),
+    "commit": LazyCommandEntry(f"{_PACKAGE}.archive:commit", "Create an image from a container's changes"),
     "cp": LazyCommandEntry(f"{_PACKAGE}.copy:cp", "Copy files between a container and the local filesystem"),
     "create": LazyCommandEntry(f"{_PACKAGE}.run:create", "Create a container without starting it"),
     "diff": LazyCommandEntry(f"{_PACKAGE}.queries:diff", "Show changes to a container's filesystem"),
     "exec": LazyCommandEntry(f"{_PACKAGE}.exec_attach:exec_", "Execute a command in a running container"),
-    "export": LazyCommandEntry(f"{_PACKAGE}.export:export", "Export a container's filesystem as a tar archive"),
+    "export": LazyCommandEntry(f"{_PACKAGE}.archive:export", "Export a container's filesystem as a tar archive"),
     "inspect": LazyCommandEntry(f"{_PACKAGE}.inspect:inspect", "Show containers in detail"),
     "kill": LazyCommandEntry(f"{_PACKAGE}.lifecycle:kill", "Send a signal to containers"),
     "logs": LazyCommandEntry(f"{_PACKAGE}.logs:logs", "Fetch the logs of a container"),

@@ -45,7 +45,7 @@ class Machine:
         self._restoring = False
 
     async def propose(self, data: bytes) -> object:
-        """See `swarmpy.manager.store.proposer.Proposer`."""
+        """See `swarmpy.manager.store.interface.Proposer`."""
         waiter = self._run.new_waiter()
         self._run.post_proposal(data, waiter)
         place: object = await waiter

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.nodes import NodesApi
-from swarmpy.manager.api.volume_claims import acknowledge_data
 from swarmpy.manager.store.tables import NODES, VOLUME_CLAIMS
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY

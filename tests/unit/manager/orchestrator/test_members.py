@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
-from swarmpy.manager.api.members import override_member_wait
+from swarmpy.manager.api.data_overrides import override_member_wait
 from swarmpy.manager.orchestrator.members import STATUS_REPORT_S
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.spec import UpdateConfig

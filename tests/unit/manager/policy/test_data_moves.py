@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.policy import ALERT_AFTER_S
-from swarmpy.manager.api.volume_claims import acknowledge_data, release_claims
+from swarmpy.manager.api.data_overrides import acknowledge_data, release_claims
 from swarmpy.manager.policy.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.states import Availability, NodeState, VolumeAffinity

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.api.volume_claims import release_claims
+from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.dispatcher import volume_claims
 from swarmpy.manager.store.tables import VOLUME_CLAIMS
 from swarmpy.model.required_levels import required_levels

@@ -1,4 +1,4 @@
-"""API operations on volume claims: `service release` and `service acknowledge`."""
+"""The operations that accept a risk to a service's data: `service release`, `acknowledge` and `proceed`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
+from swarmpy.model.service import MemberOverride, Service
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 
@@ -75,3 +76,18 @@ def _is_waiting(tx: Transaction, task: Task) -> bool:
     """Return whether a task has no node yet, or stays on one that is down."""
     node = tx.get(NODES, task.node_id)
     return task.is_wanted and (task.state is TaskState.PENDING or (node is not None and node.state is NodeState.DOWN))
+
+
+def override_member_wait(ref: str, tx: Transaction) -> Service:
+    """Let the service's current update, and the drains that have begun, continue without its missing members.
+
+    Raises:
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if nothing waits for a member.
+    """
+    service = find_service(tx, ref)
+    if service.member_wait is None:
+        raise precondition(
+            f"no update or drain of {service.name} is waiting for a member: see `swarmpy service ps {service.name}`"
+        )
+    override = MemberOverride(revision=tx.revision, updated_at=service.updated_at, missing=service.member_wait.missing)
+    return tx.update(SERVICES, msgspec.structs.replace(service, member_override=override))

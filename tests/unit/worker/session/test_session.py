@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from swarmpy.errors import Code, NotLeaderError, SwarmError
-from swarmpy.worker.session.manager_selector import ManagerSelector
+from swarmpy.worker.session.session import ManagerSelector
 
 GONE = SwarmError(Code.UNAVAILABLE, "gone")
 MANAGERS = ("m1", "m2", "m3")

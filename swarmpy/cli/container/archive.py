@@ -1,4 +1,4 @@
-"""`swarmpy container commit`."""
+"""`swarmpy container commit` and `export`, which save a container's filesystem as an image or as a tar archive."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import click
 
+from swarmpy.cli.output.archive import write_archive
 from swarmpy.cli.session import Session
 
 
@@ -36,3 +37,12 @@ def commit(
         )
     )
     session.echo(image_id)
+
+
+@click.command()
+@click.option("-o", "--output", default="", metavar="FILE", help="Write to a file instead of standard output.")
+@click.argument("ref", metavar="CONTAINER")
+@click.pass_obj
+def export(session: Session, ref: str, output: str) -> None:
+    """Export a container's filesystem as a tar archive. Volumes are not included."""
+    write_archive(session, output, lambda client: client.containers.copy_out(ref, ""))
