@@ -261,7 +261,7 @@ class Checks:
         if known is None or not isinstance(place, LogPosition) or known.term != place.term:
             raise _violation("acknowledged", f"member {member_id} says that {place} was made, which is not committed")
 
-    def told_to_lead(self, member_id: int, term: int, applied: int) -> None:
+    def leadership_reported(self, member_id: int, term: int, applied: int) -> None:
         """Check that a member notified of its leadership has applied everything committed before its election."""
         if self.leaders.get(term) != member_id or applied < self._known_at_election[term]:
             known = self._known_at_election.get(term)

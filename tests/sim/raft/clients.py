@@ -44,7 +44,7 @@ class Clients:
                 operation = self._cluster.history.invoke(number, Kind.READ, self._key(rng))
                 answer = await self.ask(host, operation, "", rng)
                 if answer is not None:
-                    self.told(operation, answer)
+                    self.record_response(operation, answer)
 
     def _key(self, rng: random.Random) -> str:
         at, keys = rng.randrange(self._cluster.options.keys), self._cluster.options.keys
@@ -65,7 +65,7 @@ class Clients:
                 if answer is None or rng.random() < MOVES_ON:
                     host = self._choose(rng)
                 if answer is not None:
-                    self.told(operation, answer)
+                    self.record_response(operation, answer)
                     break
                 # A write without a request id cannot be retried safely: it might take effect twice.
                 if not request_id and operation.kind is not Kind.READ:
@@ -74,7 +74,7 @@ class Clients:
                     break
                 await self._timeline.sleep(rng.randint(5_000, 200_000))
 
-    def told(self, operation: Operation, answer: str) -> None:
+    def record_response(self, operation: Operation, answer: str) -> None:
         self.answered += 1
         self._cluster.history.answer(operation, answer)
         self._timeline.note("answer", operation)

@@ -163,9 +163,9 @@ class Faults:
         if hosts:
             host = self._choose(rng, hosts)
             host.fail_sync(rng.randint(1, 20))
-            self._cluster.timeline.after(2_000_000, lambda: self._mend(host))
+            self._cluster.timeline.after(2_000_000, lambda: self._repair_disk(host))
 
-    def _mend(self, host: Host) -> None:
+    def _repair_disk(self, host: Host) -> None:
         if not self._over:
             host.disk.fault = lambda _what, _path: None
             self._restart(host)

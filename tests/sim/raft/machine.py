@@ -109,7 +109,7 @@ class Machine:
             self._run.applied(delivery.last_index)
         told = delivery.leadership
         if told is not None and told.is_leader:
-            checks.told_to_lead(self._run.member_id, told.term, self.applied)
+            checks.leadership_reported(self._run.member_id, told.term, self.applied)
 
     def _check_state(self) -> None:
         state = self.store._state

@@ -206,7 +206,7 @@ class Simulation:
                 await cluster.timeline.sleep(100_000)
                 if operation.kind is not Kind.READ:
                     run = self._leader() or run
-            self.clients.told(operation, answer)
+            self.clients.record_response(operation, answer)
             done[0] += 1
 
         with cluster.timeline.loop.current():
