@@ -10,7 +10,7 @@ import os
 import msgspec
 import pytest
 
-from scripts.cluster import until
+from scripts.cluster import command_line, until
 from scripts.cluster.network import LoopbackBlock
 from swarmpy.addresses import Address
 from swarmpy.client import Client
@@ -99,7 +99,8 @@ async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, m
         await until(was_scheduled, what="the scheduler has looked for a node")
         await until(all_fail, what="every auxiliary loop is reported")
         assert "hunter2" not in repr(await failing())
-        assert "autoscaler, certificates" in (await client.cluster.consensus()).failing_loops
+        shown = await command_line.run(("--state-dir", str(tmp_path), "swarm", "status"), os.environ)
+        assert "Failing loops:   alert delivery, alerts, autoscaler, " in shown.out
 
         bug.is_on = False
         await until(none_fails, what="the loops have recovered")
