@@ -170,7 +170,7 @@ class TaskRuntime:
         """Stop the standalone containers at node shutdown, and return the names of those still running."""
         if self.api is None:
             return ()
-        from swarmpy.worker.standalone.recovery import stop_containers
+        from swarmpy.worker.standalone.node_shutdown import stop_containers
 
         return await stop_containers(self.api)
 

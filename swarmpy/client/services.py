@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from swarmpy.model.network import NetworkSpec
     from swarmpy.model.secret import SecretSpec
     from swarmpy.model.verdict import NodeVerdict
-    from swarmpy.spec_diff.diff import VersionDiff
+    from swarmpy.spec_diff.versions import VersionDiff
 
 EVERY_SERVICE: Final = ServiceFilter()
 
@@ -145,7 +145,7 @@ class Services:
     ) -> VersionDiff:
         """Return what changed between two kept versions: by default, the current one and the one before it."""
         from swarmpy.client.networks import Networks
-        from swarmpy.spec_diff.diff import diff_versions
+        from swarmpy.spec_diff.versions import diff_versions
 
         history = await self.history(ref, timeout_s=timeout_s)
         networks = await Networks(self._stub, self._call).list(timeout_s=timeout_s)

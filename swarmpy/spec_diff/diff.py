@@ -1,20 +1,17 @@
-"""Diff of two service specs, or of two versions in a service's history, expressed in Compose keys. No I/O."""
+"""Diff of two service specs, expressed in Compose keys. No I/O."""
 
 from __future__ import annotations
 
 import enum
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from swarmpy import units
-from swarmpy.errors import not_found
 from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.history import HistoryEntry
 from swarmpy.model.payloads import split_payload_id
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec
@@ -146,36 +143,3 @@ def _format_item(value: object, networks: Mapping[str, str]) -> str:
             given = ((name, getattr(value, name)) for name in value.__struct_fields__)
             return ",".join(f"{name}={one}" for name, one in given if one not in ("", None))
     return str(value)
-
-
-@dataclass(frozen=True, slots=True)
-class VersionDiff:
-    """Two versions of a service, and the Compose keys that differ between them."""
-
-    old: HistoryEntry
-    new: HistoryEntry
-    changes: tuple[ComposeKeyChange, ...]
-
-
-def diff_versions(
-    history: Sequence[HistoryEntry], old: int | None, new: int | None, networks: Mapping[str, str]
-) -> VersionDiff:
-    """Compare two versions of `history`, which starts with the current one. `networks` has names by id.
-
-    Raises:
-        SwarmError: NOT_FOUND if either version is not kept.
-    """
-    after = _find_version(history, new or history[0].number)
-    if after.number == 1 and old is None:
-        raise not_found(f"service {after.spec.name} has only one version: there is nothing to compare it with")
-    before = _find_version(history, old or after.number - 1)
-    return VersionDiff(before, after, tuple(diff_specs(before.spec, after.spec, networks)))
-
-
-def _find_version(entries: Sequence[HistoryEntry], number: int) -> HistoryEntry:
-    for entry in entries:
-        if entry.number == number:
-            return entry
-    problem = "is no longer kept" if number < entries[0].number else "does not exist"
-    numbers = ", ".join(str(entry.number) for entry in reversed(entries))
-    raise not_found(f"version {number} of service {entries[0].spec.name} {problem}: choose one of {numbers}")

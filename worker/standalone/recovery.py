@@ -1,4 +1,4 @@
-"""Standalone containers across a restart: stopping them with the node, and recovering what a crashed worker left.
+"""Recovery of standalone containers after a restart, including the execs and pauses that a crashed worker left.
 
 A boot marker distinguishes a restart of the node (a reboot or a new swarmpyd process) from one of the worker alone.
 """
@@ -23,32 +23,10 @@ from swarmpy.worker.standalone.exec_process import EXEC_ID_PREFIX, ExecProcess, 
 from swarmpy.worker.standalone.record import ContainerRecord
 
 _log = structlog.get_logger()
-MAX_GRACE_S: Final = 60.0
-"""Upper limit on any container's stop grace period during node shutdown."""
-KILL_TIMEOUT_S: Final = 5.0
 
 _MARKER_PATH: Final = Path("worker", "life")
 
 _PAUSED_STATUSES: Final = (ProcessStatus.PAUSED, ProcessStatus.PAUSING)
-
-
-async def stop_containers(api: ContainerApi) -> tuple[str, ...]:
-    """Stop all containers, each with its own signal and grace period. Return the names of those that timed out."""
-    manager = api.manager
-    for record in tuple(manager.records.values()):
-        if record.paused:
-            try:
-                await api.unpause(record.id)
-            except SwarmError as error:
-                _log.warning("unpause_before_shutdown_failed", container=record.id, error=error.message)
-    stopping = manager.stop_all_for_shutdown(MAX_GRACE_S)
-    try:
-        async with asyncio.timeout(MAX_GRACE_S + KILL_TIMEOUT_S):
-            for one in stopping:
-                await manager.wait_until(one.id, lambda one=one: manager.is_idle(one.id))  # type: ignore[misc]  # bound at once
-    except TimeoutError:
-        return tuple(one.name for one in stopping if not manager.is_idle(one.id))
-    return ()
 
 
 def has_node_restarted(state_dir: Path, boot_id: str) -> bool:

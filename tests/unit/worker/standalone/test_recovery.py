@@ -10,7 +10,8 @@ import pytest
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.model.container import RestartKind, RestartRule
 from swarmpy.worker.standalone import lifecycle
-from swarmpy.worker.standalone.recovery import has_node_restarted, save_boot_marker, stop_containers
+from swarmpy.worker.standalone.node_shutdown import stop_containers
+from swarmpy.worker.standalone.recovery import has_node_restarted, save_boot_marker
 from tests.support.clock import settle
 from tests.support.container_api import container_api
 from tests.unit.worker.standalone.test_lifecycle import record

@@ -1,0 +1,40 @@
+"""Stops standalone containers at node shutdown, while the worker can still record their exit.
+
+A worker imports this module only then, which may be after an upgrade has replaced the files: do not move it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import structlog
+
+from swarmpy.errors import SwarmError
+
+if TYPE_CHECKING:
+    from swarmpy.worker.standalone.api import ContainerApi
+
+_log = structlog.get_logger()
+MAX_GRACE_S: Final = 60.0
+"""Upper limit on any container's stop grace period during node shutdown."""
+KILL_TIMEOUT_S: Final = 5.0
+
+
+async def stop_containers(api: ContainerApi) -> tuple[str, ...]:
+    """Stop all containers, each with its own signal and grace period. Return the names of those that timed out."""
+    manager = api.manager
+    for record in tuple(manager.records.values()):
+        if record.paused:
+            try:
+                await api.unpause(record.id)
+            except SwarmError as error:
+                _log.warning("unpause_before_shutdown_failed", container=record.id, error=error.message)
+    stopping = manager.stop_all_for_shutdown(MAX_GRACE_S)
+    try:
+        async with asyncio.timeout(MAX_GRACE_S + KILL_TIMEOUT_S):
+            for one in stopping:
+                await manager.wait_until(one.id, lambda one=one: manager.is_idle(one.id))  # type: ignore[misc]  # bound at once
+    except TimeoutError:
+        return tuple(one.name for one in stopping if not manager.is_idle(one.id))
+    return ()
