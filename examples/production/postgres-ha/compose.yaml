@@ -43,7 +43,8 @@ services:
     image: production-base:12
     user: postgres
     hostname: pg-{{.Task.Slot}}
-    command: patroni /patroni.yml
+    # Patroni caches its peers' names for ten minutes, and each new task has a new address. So publish the address itself.
+    command: sh -c 'PATRONI_RESTAPI_CONNECT_ADDRESS=$$(hostname -i | cut -d" " -f1):8008 exec patroni /patroni.yml'
     configs: [patroni.yml]
     secrets: [superuser_password, replication_password]
     networks: [default, clients]

@@ -3,7 +3,6 @@ name: pg-{{ .Task.Slot }}
 
 restapi:
   listen: 0.0.0.0:8008
-  connect_address: pg-{{ .Task.Slot }}:8008
   authentication:
     username: patroni
     password: '{{ secret "superuser_password" }}'
