@@ -74,6 +74,11 @@ def test_wheel_has_the_files_of_the_dashboard(wheel: Path) -> None:
         assert files - set(archive.namelist()) == set()
 
 
+def test_wheel_has_the_templates_of_haproxy(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        assert {"swarmpy/worker/edge/haproxy.cfg", "swarmpy/worker/edge/actions.lua"} <= set(archive.namelist())
+
+
 def test_installed_package_can_init_a_swarm(wheel: Path, tmp_path: Path) -> None:
     place = tmp_path / "environment"
     venv.create(place, symlinks=True)
