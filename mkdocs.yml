@@ -13,6 +13,7 @@ nav:
       - comparison.md
   - Operate:
       - Cluster:
+          - install.md
           - node.md
           - managers.md
           - recovery.md

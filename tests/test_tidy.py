@@ -28,7 +28,7 @@ LAYERS: Final = {
     "swarmpy": (
         ("dashboard", "gateway"),  # the CLI loads the dashboard's command by name
         ("cli", "engine_api"),
-        ("adoption", "buildkit", "stack"),
+        ("adoption", "buildkit", "provision", "stack"),
         ("build", "snapshot"),
         ("client",),
         ("docker_json", "rpc", "spec_diff"),
@@ -67,6 +67,7 @@ PURE: Final = (
     "swarmpy/dashboard/spec_changes.py",
     "swarmpy/dashboard/status.py",
     "swarmpy/docker_json",
+    "swarmpy/provision/checks.py",
     "swarmpy/spec_diff",
     "swarmpy/template",
     "swarmpy/rpc/convert.py",

@@ -33,7 +33,7 @@ def write_script(path: Path, body: str) -> None:
     path.chmod(0o755)
 
 
-def _generate_key(path: Path) -> str:
+def generate_key(path: Path) -> str:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", path], check=True)
     return path.with_suffix(".pub").read_text()
 
@@ -45,7 +45,7 @@ class Laptop:
         self.directory = directory
         self.temp_dir = directory / "tmp"
         self.temp_dir.mkdir(parents=True)
-        self.public_key = _generate_key(directory / "key")
+        self.public_key = generate_key(directory / "key")
         self.known_hosts = directory / "known_hosts"
         self.known_hosts.touch()
         # ssh finds ~/.ssh through the password database, not $HOME, so a wrapper names the configuration.
@@ -84,7 +84,7 @@ class SshServer:
         self.authorized_keys = directory / "authorized_keys"
         self.authorized_keys.write_text(laptop.public_key)
         with laptop.known_hosts.open("a") as file:
-            file.write(f"[127.0.0.1]:{self.port} {_generate_key(directory / 'host_key')}")
+            file.write(f"[127.0.0.1]:{self.port} {generate_key(directory / 'host_key')}")
         variables = {"HOME": str(directory), "PATH": str(self.programs), "PYTHONPATH": str(ROOT), **environ}
         (directory / "config").write_text(
             f"ListenAddress 127.0.0.1:{self.port}\nHostKey {directory}/host_key\nPidFile none\nStrictModes no\n"

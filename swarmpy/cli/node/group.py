@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.cli.batch import apply_to_each, collect_each_async
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
+from swarmpy.cli.node.hosts import add, uninstall
 from swarmpy.cli.node.pretty import format_node
 from swarmpy.cli.node.stats import stats
 from swarmpy.cli.output.filters import filter_option, parse_filters
@@ -50,7 +51,8 @@ def node() -> None:
     """Manage swarm nodes."""
 
 
-node.add_command(stats)
+for _command in (add, stats, uninstall):
+    node.add_command(_command)
 
 
 @node.command()

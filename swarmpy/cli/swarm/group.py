@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
 
+from swarmpy.addresses import parse_address
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.lazy import CommandGroup
+from swarmpy.cli.node.hosts import (
+    HOST_FORMAT,
+    archive_option,
+    context_for_first_host,
+    open_installer,
+    parse_logins,
+    print_firewall_rules,
+)
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
@@ -20,6 +30,7 @@ from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
 from swarmpy.cli.swarm.user_port_flags import USER_PORT_FLAGS, apply_user_port_flags
+from swarmpy.errors import InvalidSpecError
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.units import parse_lifetime_s
@@ -63,6 +74,7 @@ INIT_FLAGS: Final = (
     Flag("data-path-port", "PORT", "UDP port for data path traffic (default: 4789)"),
     Flag("default-addr-pool", "SUBNET", "Address pool for network subnets (default: 10.0.0.0/8)", many=True),
     Flag("default-addr-pool-mask-length", "BITS", "Prefix length of subnets from the address pool (default: 24)"),
+    Flag("host", HOST_FORMAT, "Install swarmpy on this host over SSH, create the swarm there, and save a context"),
     Flag(
         "force-new-cluster",
         "",
@@ -82,7 +94,8 @@ JOIN_TOKEN_FLAGS: Final = (
 )
 EPILOG: Final = """\b
 Examples:
-  swarmpy swarm init                         run on the first node to make it a manager
+  swarmpy swarm init --host root@10.0.0.1    install swarmpy on a server, and make it a manager
+  swarmpy swarm init                         make this node a manager
   swarmpy swarm join-token worker            print the command to run on other nodes
   swarmpy node ls
 """
@@ -95,24 +108,22 @@ def swarm() -> None:
 
 @swarm.command()
 @add_flags(INIT_FLAGS)
+@archive_option
 @unsupported_flags("external-ca=")
 @click.pass_obj
-def init(session: Session, /, **values: Any) -> None:
-    """Initialize a swarm with this node as its first manager."""
-    session.require_one_host("`swarmpy swarm init`")
+def init(session: Session, /, archives: Sequence[Path], **values: Any) -> None:
+    """Initialize a swarm with this node, or the one that --host installs, as its first manager."""
     flags = FlagValues(values, INIT_FLAGS)
+    if flags.any("host") and not flags.enabled("force-new-cluster"):
+        _init_on_host(session, flags, archives)
+        return
+    if archives:
+        raise usage_error("--archive needs --host")
+    session.require_one_host("`swarmpy swarm init`")
     if flags.enabled("force-new-cluster"):
         _force_new_cluster(session, flags)
         return
-    spec = _apply_settings(ClusterSpec(), flags)
-    addresses = _address_options(flags)
-
-    async def work(client: Client) -> tuple[Initialised, str]:
-        initialized = await client.node.init(spec, **addresses)
-        return initialized, (await client.cluster.unlock_keys()).unlock_key if spec.autolock else ""
-
-    with session.warn_if_slow("Waiting for this node's manager to start; the machine is slow or busy."):
-        initialized, first_key = session.run(work)
+    initialized, first_key = _create_swarm(session, _apply_settings(ClusterSpec(), flags), _address_options(flags))
     session.echo(f"Swarm initialized: current node ({initialized.node_id}) is now a manager.\n")
     session.echo(_join_instructions(session.program_name, NodeRole.WORKER, initialized.worker_token, initialized.addr))
     session.echo(
@@ -121,6 +132,47 @@ def init(session: Session, /, **values: Any) -> None:
     )
     if first_key:
         show_unlock_key(session, first_key)
+
+
+def _create_swarm(
+    session: Session, spec: ClusterSpec, addresses: Mapping[str, Any], connect: Callable[[], Client] | None = None
+) -> tuple[Initialised, str]:
+    """Return the new swarm, and its unlock key if it has one."""
+
+    async def work(client: Client) -> tuple[Initialised, str]:
+        initialized = await client.node.init(spec, **addresses)
+        return initialized, (await client.cluster.unlock_keys()).unlock_key if spec.autolock else ""
+
+    with session.warn_if_slow("Waiting for this node's manager to start; the machine is slow or busy."):
+        return session.run(work, connect=connect)
+
+
+def _init_on_host(session: Session, flags: FlagValues, archives: Sequence[Path]) -> None:
+    import asyncio
+
+    from swarmpy.client.contexts import ContextStore
+    from swarmpy.model.validate.cluster import validate_cluster_spec
+
+    spec, addresses = _apply_settings(ClusterSpec(), flags), _address_options(flags)
+    if problems := validate_cluster_spec(spec):
+        raise InvalidSpecError(problems)
+    advertised = flags.parse("advertise-addr", lambda text: parse_address(text, "the address"))
+    (login,) = parse_logins([flags.text("host") or ""])
+    context, store = context_for_first_host(session, login), ContextStore(session.environ)
+    with open_installer(session, archives) as installer:
+        if asyncio.run(installer.prepare_first(login, advertised)):
+            initialized, first_key = _create_swarm(session, spec, addresses, lambda: installer.connect(login))
+            session.echo(f"Swarm initialized: {login} ({initialized.node_id}) is now a manager.")
+            if first_key:
+                show_unlock_key(session, first_key)
+            store.save(context._replace(hosts=(login,)))  # it may be left from an earlier swarm on this host
+            store.record_cluster_id(context.name, initialized.cluster_id)
+            print_firewall_rules(session, spec.data_path_port)
+        else:
+            session.echo(f"{login} is already a manager; neither it nor its swarm's settings were changed.")
+            store.save(context)
+    store.use(context.name)
+    session.echo(f'The current context is "{context.name}". To add nodes, run `swarmpy node add [--manager] HOST...`.')
 
 
 def _force_new_cluster(session: Session, flags: FlagValues) -> None:

@@ -1,0 +1,161 @@
+"""`swarmpy node add` and `node uninstall`, and what `swarm init --host` shares with them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, TASK_PORTS, VXLAN_PORT
+from swarmpy.cli.batch import confirm
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.session import Session
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.states import NodeRole
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.client.contexts import RemoteContext, SshHost
+    from swarmpy.provision.installer import Installer
+
+HOST_FORMAT: Final = "[USER@]HOST[:PORT]"
+archive_option = click.option(
+    "--archive",
+    "archives",
+    multiple=True,
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Release archive to install; one for each architecture (default: that of this version).",
+)
+
+
+@click.command()
+@click.option("--manager", is_flag=True, help="Add managers instead of workers.")
+@archive_option
+@click.option("--print-script", is_flag=True, help="Print a script that adds one host, for cloud-init.")
+@click.option("--archive-url", default="", metavar="URL", help="Where that script downloads the archive.")
+@click.argument("hosts", metavar=f"{HOST_FORMAT}...", nargs=-1)
+@click.pass_obj
+def add(
+    session: Session,
+    hosts: Sequence[str],
+    archives: Sequence[Path],
+    manager: bool,
+    print_script: bool,
+    archive_url: str,
+) -> int:
+    """Install swarmpy on hosts over SSH, and join them to the swarm.
+
+    Nothing is changed unless all hosts pass the checks. Run it again to continue after an interruption.
+    """
+    role = NodeRole.MANAGER if manager else NodeRole.WORKER
+    if print_script != bool(archive_url) or print_script == bool(hosts):
+        raise usage_error("name the hosts to add, or pass both --print-script and --archive-url")
+    if archive_url and not archive_url.startswith(("https://", "http://")):
+        raise usage_error(f'invalid argument "{archive_url}" for "--archive-url": use an https:// or http:// URL')
+    logins = parse_logins(hosts)
+    with open_installer(session, archives) as installer:
+        if print_script:
+            session.out.write(session.run(lambda client: installer.cloud_init_script(client, role, archive_url)))
+            session.warn("The script contains a join token, which admits one node within 24 hours.")
+            return 0
+
+        async def work(client: Client) -> tuple[dict[SshHost, SwarmError], int]:
+            vxlan_port = (await client.cluster.get()).cluster.spec.data_path_port
+            return await installer.add(client, logins, role), vxlan_port
+
+        failures, vxlan_port = session.run(work)
+    if manager:
+        _change_context_hosts(session, add=[login for login in logins if login not in failures])
+    for login, error in failures.items():
+        session.warn(f"Error: {login}: {error.message}")
+    if failures:
+        session.warn(f"Added {len(logins) - len(failures)} of {len(logins)} hosts. Run the command again to continue.")
+        return 1
+    print_firewall_rules(session, vxlan_port)
+    return 0
+
+
+@click.command()
+@click.option("--volumes", is_flag=True, help="Also delete the hosts' volumes, images and logs.")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation.")
+@click.argument("hosts", metavar=f"{HOST_FORMAT}...", nargs=-1, required=True)
+@click.pass_obj
+def uninstall(session: Session, hosts: Sequence[str], volumes: bool, force: bool) -> int:
+    """Drain workers, remove them from the swarm, and uninstall swarmpy from their hosts over SSH."""
+    import asyncio
+
+    logins = parse_logins(hosts)
+    warning = f"WARNING! This will delete all volumes on {', '.join(map(str, logins))}."
+    if volumes and not force and not confirm(session, warning):
+        return 1
+    with open_installer(session, ()) as installer:
+        for done, login in enumerate(logins):
+            try:
+                asyncio.run(installer.uninstall(login, session.connect, with_data=volumes))
+            except SwarmError as error:
+                skipped = ", ".join(map(str, logins[done + 1 :]))
+                message = f"{login}: {error.message}{f'. Not attempted: {skipped}' if skipped else ''}"
+                raise SwarmError(error.code, message) from error
+            _change_context_hosts(session, remove=[login])
+    return 0
+
+
+def parse_logins(texts: Sequence[str]) -> list[SshHost]:
+    from swarmpy.client.contexts import parse_ssh_host
+
+    return list(dict.fromkeys(parse_ssh_host(text, syntax=HOST_FORMAT) for text in texts))
+
+
+def open_installer(session: Session, archives: Sequence[Path]) -> Installer:
+    from swarmpy.clock import SystemClock
+    from swarmpy.provision.installer import Installer
+
+    def report(login: SshHost, step: str) -> None:
+        session.warn(f"{login}: {step}")
+
+    return Installer(session.environ, session.clock or SystemClock(), archives, report, prompts=session.prompts)
+
+
+def context_for_first_host(session: Session, login: SshHost) -> RemoteContext:
+    """Return the context to save for a new swarm: the one that `--context` names, or one named after the host.
+
+    Raises:
+        SwarmError: ALREADY_EXISTS if a context of that name is for other hosts.
+    """
+    from swarmpy.client.contexts import DEFAULT_CONTEXT, ContextStore, RemoteContext, parse_context
+
+    name, store = session.context or login.name.replace(":", "-").strip("_-")[:64], ContextStore(session.environ)
+    context = store.get(name) if name in store.names() else parse_context(name, f"ssh://{login}")
+    if name == DEFAULT_CONTEXT or not isinstance(context, RemoteContext) or login not in context.hosts:
+        message = f'context "{name}" is for other hosts: run `swarmpy --context NEW_NAME swarm init ...`'
+        raise SwarmError(Code.ALREADY_EXISTS, message)
+    return context
+
+
+def print_firewall_rules(session: Session, vxlan_port: int) -> None:
+    """Print what a firewall must allow, given the swarm's data path port."""
+    vxlan_port = vxlan_port or VXLAN_PORT
+    rules = {
+        f"{CONTROL_PORT}-{CONTROL_PORT + BOOTSTRAP_OFFSET}/tcp": "from all nodes to the managers",
+        f"{vxlan_port}-{vxlan_port + 1}/udp, ESP": "between all nodes",
+        f"{TASK_PORTS[0]}-{TASK_PORTS[-1]}/tcp and udp": "between all nodes",
+        "80/tcp, 443/tcp": "from clients, along with the ports that you publish",
+    }
+    session.echo("No firewall was changed. If there is one, it must allow:")
+    for ports, peers in rules.items():
+        session.echo(f"  {ports:<26}{peers}")
+
+
+def _change_context_hosts(session: Session, *, add: Sequence[SshHost] = (), remove: Sequence[SshHost] = ()) -> None:
+    """Keep an SSH context's hosts in step with the managers, so that it fails over. It always keeps one host."""
+    from swarmpy.client.contexts import MAX_HOSTS, ContextStore, RemoteContext
+
+    context = session.remote_context()
+    if not isinstance(context, RemoteContext) or context.state_dir:
+        return
+    hosts = tuple(host for host in dict.fromkeys((*context.hosts, *add)) if host not in remove)[:MAX_HOSTS]
+    if hosts and hosts != context.hosts:
+        ContextStore(session.environ).save(context._replace(hosts=hosts))

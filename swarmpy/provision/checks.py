@@ -1,0 +1,131 @@
+"""The checks of a host before anything is installed on it. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from swarmpy.addresses import Address, is_ip_address
+from swarmpy.errors import precondition
+from swarmpy.provision.archive import ReleaseArchive, version_key
+from swarmpy.units import human_bytes, human_duration
+
+MAX_CLOCK_ERROR_S: Final = 60.0
+MIN_STATE_BYTES: Final = 1 << 30
+REQUIRED_PACKAGES: Final = ("containerd", "runc")
+"""Without the other packages, a node runs and reports the feature that it lacks."""
+
+
+class HostFacts(msgspec.Struct, frozen=True):
+    """What `facts` in `host.sh` reports. Lists are separated by spaces.
+
+    Attributes:
+        login_address: the host's own end of the SSH connection.
+        route_address: its address on the route to the peer that it was asked about.
+        probes: `open`, `closed` or `blocked` for each of that peer's ports.
+        has_identity: it has joined a swarm, whether or not swarmpyd is running.
+        node_state: Docker's `LocalNodeState`, or `stopped`; empty unless it `is_installed`.
+    """
+
+    time_s: int
+    kernel: str
+    architecture: str
+    free_program_bytes: int
+    free_state_bytes: int
+    system: str = ""
+    glibc: str = ""
+    has_systemd: bool = False
+    has_apt: bool = False
+    missing_packages: str = ""
+    login_address: str = ""
+    route_address: str = ""
+    listening_ports: str = ""
+    probes: str = ""
+    is_installed: bool = False
+    has_archive: bool = False
+    has_identity: bool = False
+    node_id: str = ""
+    node_role: str = ""
+    node_state: str = ""
+
+
+def parse_facts(lines: Mapping[str, str]) -> HostFacts:
+    try:
+        return msgspec.convert(lines, HostFacts, strict=False)
+    except msgspec.ValidationError as error:
+        raise precondition(f"cannot tell what system it runs ({error}): nodes need Linux with glibc") from error
+
+
+def node_address(facts: HostFacts, *, has_peer: bool) -> str:
+    """Return the address for other nodes to use; empty if the host has none.
+
+    On a host with several, that is the one on its route to the manager, or to the address that it is to advertise.
+    Failing such a peer, it is the IPv4 address that the user has logged in to, or else that of the default route.
+    """
+    is_ipv4_login = "." in facts.login_address and not has_peer
+    choices = (facts.login_address if is_ipv4_login else "", facts.route_address, facts.login_address)
+    usable = (ipaddress.ip_address(text) for text in choices if is_ip_address(text))
+    return next((str(one) for one in usable if not (one.is_loopback or one.is_link_local)), "")
+
+
+def archive_for(facts: HostFacts, archives: Sequence[ReleaseArchive]) -> ReleaseArchive | None:
+    return next((one for one in archives if one.manifest.architecture == facts.architecture), None)
+
+
+def system_problems(facts: HostFacts, archives: Sequence[ReleaseArchive], min_version: str = "") -> Iterator[str]:
+    """Yield every reason why a release cannot be installed on a host, each with its fix."""
+    system = facts.system or facts.kernel
+    if (archive := archive_for(facts, archives)) is None:
+        yield f"there is no archive for its architecture, {facts.architecture}: name one with --archive"
+        return
+    manifest = archive.manifest
+    if version_key(manifest.version) < version_key(min_version):
+        yield f"{archive.path} is older than the swarm's managers, which run {min_version}: use that release's archive"
+    if version_key(facts.glibc) < version_key(manifest.glibc):
+        has = f"glibc {facts.glibc}" if facts.glibc else "no glibc"
+        yield f"{system} has {has}, and the archive needs {manifest.glibc}: use Debian 12 or later"
+    if not facts.has_systemd:
+        yield f"{system} does not run systemd: unpack the archive, and start bin/swarmpyd with its own init system"
+    missing = [name for name in REQUIRED_PACKAGES if name in facts.missing_packages.split()]
+    if missing and not facts.has_apt:
+        yield f"packages are installed only with apt, which {system} lacks: install {' and '.join(missing)} first"
+    for directory, free, needed in (
+        ("/opt", facts.free_program_bytes, archive.needed_bytes),
+        ("/var/lib", facts.free_state_bytes, MIN_STATE_BYTES),
+    ):
+        if free < needed:
+            yield f"{directory} has {human_bytes(free)} free, and needs {human_bytes(needed)}: free some space"
+
+
+def clock_problems(facts: HostFacts, asked_at: float, answered_at: float) -> Iterator[str]:
+    """Compare a host's clock with this machine's, given the times around the request for its facts."""
+    error_s = max(asked_at - facts.time_s, facts.time_s - answered_at)
+    if error_s > MAX_CLOCK_ERROR_S:
+        side = "behind" if facts.time_s < asked_at else "ahead of"
+        yield (
+            f"its clock is {human_duration(error_s).lower()} {side} this machine's: run `timedatectl set-ntp true` on "
+            "the one that is wrong"
+        )
+
+
+def port_problems(facts: HostFacts, own_ports: Sequence[int], peer_ports: Sequence[Address]) -> Iterator[str]:
+    """Check that the ports that a host will listen on are free, and that it reaches the manager's."""
+    for port in own_ports:
+        if str(port) in facts.listening_ports.split():
+            yield f"port {port}/tcp is in use, perhaps by Docker Swarm: stop the program that `ss -ltnp` shows"
+    for address, result in zip(peer_ports, facts.probes.split(), strict=False):
+        if result != "open":
+            yield f"it cannot connect to the manager at {address}: allow {address.port}/tcp in the manager's firewall"
+
+
+def unknown_membership(facts: HostFacts) -> str:
+    """Return a problem if the host is in a swarm, but cannot tell in which."""
+    if facts.node_state == "locked":
+        return "it is a locked manager: run `swarmpy swarm unlock` there"
+    if facts.has_identity and not facts.node_id:
+        start = "run `systemctl start swarmpyd` there" if facts.is_installed else "install swarmpy there by hand"
+        return f"/var/lib/swarmpy belongs to a node of a swarm, but swarmpyd does not respond: {start}"
+    return ""

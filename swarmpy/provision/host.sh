@@ -1,0 +1,166 @@
+# The part of swarmpy's installer that runs on a host, as root. A call of one function is appended to this text.
+# Every function can be repeated, also after an interruption.
+set -eu
+umask 022
+export PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" LC_ALL=C
+
+top=/opt/swarmpy
+state=/var/lib/swarmpy
+unit=/etc/systemd/system/swarmpyd.service
+options=/etc/default/swarmpyd
+
+fail() { echo "$*" >&2; exit 1; }
+has() { command -v "$1" >/dev/null; }
+swarmpy() { /usr/local/bin/swarmpy --state-dir "$state" "$@"; }
+
+# Print the packages whose programs are missing. One that came from elsewhere, such as Docker's containerd, is kept.
+missing_packages() {
+    for pair in containerd:containerd runc:runc nft:nftables haproxy:haproxy tini:tini \
+        update-ca-certificates:ca-certificates; do
+        has "${pair%:*}" || printf '%s ' "${pair#*:}"
+    done
+    if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then printf apparmor; fi
+}
+
+free_bytes() {
+    directory=$1
+    until [ -d "$directory" ]; do directory=${directory%/*}; directory=${directory:-/}; done
+    df -Pk "$directory" | awk 'NR == 2 { printf "%.0f", $4 * 1024 }'
+}
+
+# source_address HOST: print this host's address on its route to HOST. No packet is sent.
+source_address() {
+    target=$(getent ahosts "$1" | awk 'NR == 1 { print $1 }')
+    ip route get "${target:-$1}" 2>/dev/null | sed -n 's/.* src \([^ ]*\).*/\1/p'
+}
+
+# probe HOST PORT: print open, closed, or blocked if packets are dropped or rejected on the way.
+probe() {
+    if said=$(timeout 5 bash -c 'exec 3<>"/dev/tcp/$0/$1"' "$1" "$2" 2>&1); then
+        echo "probe=open"
+    else
+        case $said in *"Connection refused"*) echo "probe=closed" ;; *) echo "probe=blocked" ;; esac
+    fi
+}
+
+# facts PEER [PORT...]: describe this host, and how it reaches those ports of PEER. It changes nothing.
+facts() {
+    peer=$1
+    shift
+    echo "time_s=$(date +%s)"
+    echo "kernel=$(uname -s)"
+    echo "architecture=$(uname -m)"
+    echo "system=$(sed -n 's/^PRETTY_NAME="\{0,1\}\([^"]*\).*/\1/p' /etc/os-release)"
+    echo "glibc=$(getconf GNU_LIBC_VERSION 2>/dev/null | cut -d' ' -f2)"
+    if [ -d /run/systemd/system ]; then echo "has_systemd=true"; fi
+    if has apt-get; then echo "has_apt=true"; fi
+    echo "missing_packages=$(missing_packages)"
+    echo "free_program_bytes=$(free_bytes "$top")"
+    echo "free_state_bytes=$(free_bytes "$state")"
+    echo "login_address=$(echo "${SSH_CONNECTION:-}" | cut -d' ' -f3)"
+    echo "route_address=$(source_address "$peer")"
+    echo "listening_ports=$(ss -Hltn 2>/dev/null | awk '{ sub(/.*:/, "", $4); printf "%s ", $4 }')"
+    echo "probes=$(for port; do probe "$peer" "$port"; done | cut -d= -f2 | tr '\n' ' ')"
+    if [ -e "$state/worker/identity.msgpack" ]; then echo "has_identity=true"; fi
+    if [ -L "$top/current" ]; then echo "has_archive=true"; fi
+    if [ -x /usr/local/bin/swarmpyd ]; then
+        echo "is_installed=true"
+        swarmpy info --format '
+node_id={{.Swarm.NodeID}}
+node_role={{.Swarm.Role}}
+node_state={{.Swarm.LocalNodeState}}' 2>/dev/null || echo "node_state=stopped"
+    fi
+}
+
+# unpack NAME SHA256: turn the uploaded archive into the release NAME, which is complete whenever it exists.
+unpack() {
+    cd "$top/releases"
+    trap 'rm -rf .upload .partial; cd /; rmdir "$top/releases" "$top" 2>/dev/null || true' EXIT
+    echo "$2  .upload" | sha256sum --check --status || fail "the archive was damaged in transit: try again"
+    rm -rf .partial
+    mkdir .partial
+    tar -xzf .upload -C .partial --strip-components 1 --no-same-owner
+    .partial/bin/swarmpyd --version >/dev/null || fail "the archive's programs do not run on this host"
+    sync -f .partial
+    [ -d "$1" ] || mv .partial "$1"
+}
+
+install_packages() {
+    packages=$(missing_packages)
+    if [ -z "$packages" ] || ! has apt-get; then return; fi
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+    # On a server that has just booted, automatic updates may hold the locks. `update` cannot wait for its own.
+    tries=0
+    until apt-get -qq update >&2; do
+        [ $((tries += 1)) -lt 12 ] || fail "apt-get update failed: check this host's package sources"
+        sleep 5
+    done
+    # shellcheck disable=SC2086
+    apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends $packages >&2 ||
+        fail "cannot install $packages: check this host's package sources, or run \`dpkg --configure -a\`"
+    # The node runs its own instances of these.
+    for package in $packages; do
+        case $package in containerd | haproxy) systemctl disable --quiet --now "$package" ;; esac
+    done
+}
+
+# activate NAME ADDRESS: make a release the current one. /usr/local/bin/swarmpyd comes last, since it marks the end.
+activate() {
+    ln -sfn "releases/$1" "$top/current"
+    if [ -n "$2" ] && [ ! -e "$options" ]; then
+        mkdir -p "${options%/*}"
+        echo "SWARMPYD_OPTIONS=\"--addr $2\"" >"$options"
+    fi
+    cp "$top/current/swarmpyd.service" "$unit"
+    getent group swarmpy >/dev/null || groupadd --system swarmpy
+    sync
+    ln -sf "$top/current/bin/swarmpy" "$top/current/bin/swarmpyd" /usr/local/bin/
+}
+
+start() {
+    # The user has root access through sudo already. The group lets their context reach the node without it.
+    if [ "${SUDO_USER:-root}" != root ] && getent group swarmpy >/dev/null; then usermod -aG swarmpy "$SUDO_USER"; fi
+    systemctl daemon-reload
+    systemctl enable --quiet --now swarmpyd || fail "swarmpyd did not start: see \`journalctl -u swarmpyd\`"
+}
+
+# install_release NAME SHA256 ADDRESS
+install_release() {
+    (unpack "$1" "$2")
+    install_packages
+    activate "$1" "$3"
+}
+
+# download_and_join URL NAME SHA256 MANAGER_HOST MANAGER_ADDRESS TOKEN: the whole installation, for cloud-init.
+download_and_join() {
+    if [ ! -x /usr/local/bin/swarmpyd ]; then
+        mkdir -p "$top/releases"
+        if has curl; then
+            curl --fail --silent --show-error --location --retry 5 --output "$top/releases/.upload" "$1"
+        else
+            wget --no-verbose --output-document "$top/releases/.upload" "$1"
+        fi
+        install_release "$2" "$3" "$(source_address "$4")"
+    fi
+    start
+    [ -e "$state/worker/identity.msgpack" ] || swarmpy swarm join --token "$6" "$5"
+}
+
+# uninstall [with-data]
+uninstall() {
+    if swarmpy info >/dev/null 2>&1; then swarmpy system shutdown; fi
+    if [ -e "$unit" ]; then systemctl disable --quiet --now swarmpyd; fi
+    if [ "${1:-}" = with-data ] && [ -d "$state" ]; then
+        flock --wait 30 "$state/lock" true || fail "a swarmpyd still uses $state, so no data was deleted: stop it"
+        # A volume may be a mount of a file server or of another directory, whose files are not ours to delete.
+        mounts() { awk -v top="$(realpath "$state")/" 'index($5, top) == 1 { print $5 }' /proc/self/mountinfo; }
+        mounts | sort -r | while read -r target; do umount "$target" || true; done
+        [ -z "$(mounts)" ] || fail "cannot unmount $(mounts | head -n 1), so no data was deleted: unmount it"
+        find "$state/" -mindepth 1 -delete
+        mountpoint -q "$state" || [ -L "$state" ] || rmdir "$state"
+    fi
+    rm -f /usr/local/bin/swarmpyd /usr/local/bin/swarmpy "$unit" "$options"
+    rm -rf "$top/releases" "$top/current"
+    rmdir "$top" 2>/dev/null || true
+    systemctl daemon-reload
+}

@@ -1,0 +1,309 @@
+"""Adding hosts to a swarm and removing them.
+
+Nothing is changed until every host has passed its checks. No progress is recorded: each run looks at the hosts and the
+swarm, and does what is missing. So a second run changes nothing, and an interrupted one continues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, Self, TypeVar
+
+import msgspec
+
+from swarmpy.addresses import CONTROL_PORT, Address, bootstrap_address, is_ip_address, parse_address
+from swarmpy.client import Client, TaskFilter
+from swarmpy.client.contexts import RemoteContext, SshHost
+from swarmpy.client.remote import ContextConnection, RemoteSockets
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.node import Node
+from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
+from swarmpy.provision import checks
+from swarmpy.provision.archive import ReleaseArchive, find_archives, version_key
+from swarmpy.provision.checks import HostFacts
+from swarmpy.provision.shell import HostShell, script
+
+T = TypeVar("T")
+Item = TypeVar("Item")
+
+MAX_PARALLEL_HOSTS: Final = 8
+TOKEN_TTL_S: Final = 600.0
+SCRIPT_TOKEN_TTL_S: Final = 24 * 3600.0
+WAIT_TIMEOUT_S: Final = 300.0
+POLL_INTERVAL_S: Final = 0.2
+_ANY_REMOTE_ADDRESS: Final = "192.0.2.1"
+"""Reserved for documentation. The route to it is the default route."""
+
+
+@dataclass(slots=True)
+class _Host:
+    """A host that was examined. `address` is the one that its node will have."""
+
+    login: SshHost
+    facts: HostFacts
+    address: str
+    problems: list[str] = field(default_factory=list)
+
+
+class Installer:
+    """Installs and uninstalls nodes. Use it as a context manager.
+
+    Args:
+        archives: the archives that the user named, if any.
+        report: receives each step of each host.
+        prompts: whether ssh may ask on the terminal to accept a host key.
+    """
+
+    def __init__(
+        self,
+        environ: Mapping[str, str],
+        clock: Clock,
+        archives: Sequence[Path],
+        report: Callable[[SshHost, str], None],
+        *,
+        prompts: bool,
+    ) -> None:
+        self._environ, self._clock, self._report = environ, clock, report
+        self._shell = HostShell(environ, prompts=prompts)
+        self._named_archives = archives
+        self._archives: Sequence[ReleaseArchive] = ()
+        self._scratch = tempfile.TemporaryDirectory(prefix="swarmpy-")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._scratch.cleanup()
+
+    def connect(self, host: SshHost) -> Client:
+        """Return a client for the node on a host."""
+        connection = ContextConnection(RemoteContext(host.name, (host,)), self._environ, prompts=False)
+        remote = RemoteSockets(connection, close_connection=True)
+        return Client(remote.sockets, clock=self._clock, remote=remote)
+
+    async def prepare_first(self, login: SshHost, advertised: Address | None) -> bool:
+        """Install and start the node that will create a swarm. Return False if it already is a manager.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION with all problems of the host.
+        """
+        peer = advertised.host if advertised and is_ip_address(advertised.host) else ""
+        hosts = await self._examine([login], peer, ())
+        for host in hosts.values():
+            if not isinstance(host, _Host):
+                continue
+            if not host.facts.node_id:
+                host.problems += checks.port_problems(host.facts, _manager_ports(advertised), ())
+            elif host.facts.node_role != enum_name(NodeRole.MANAGER):
+                host.problems.append("it is a worker of a swarm: run `swarmpy swarm leave` there first")
+        (first,) = await self._require_usable(hosts)
+        if not first.facts.node_id:
+            await self._install(first)
+        return not first.facts.node_id
+
+    async def add(self, cluster: Client, logins: Sequence[SshHost], role: NodeRole) -> dict[SshHost, SwarmError]:
+        """Install nodes and join them to a swarm. Return the errors of the hosts that failed after their checks.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION with all problems of all hosts; nothing was changed.
+        """
+        manager = parse_address((await cluster.cluster.join_tokens()).addr, "the manager's address")
+        nodes = {node.id: node for node in await cluster.nodes.list()}
+        manager_login = cluster.remote.manager_host if cluster.remote else None
+        peer_ports = (manager, bootstrap_address(manager))
+        examined = await self._examine(logins, manager.host, [one.port for one in peer_ports])
+
+        async def check(host: _Host) -> None:
+            if host.facts.node_id:
+                host.problems += _membership_problems(nodes.get(host.facts.node_id), role)
+                return
+            own_ports = _manager_ports(None) if role is NodeRole.MANAGER else ()
+            host.problems += checks.port_problems(host.facts, own_ports, peer_ports)
+            if own_ports and manager_login and host.address:
+                found = await self._shell.call(manager_login, "probe", host.address, str(CONTROL_PORT))
+                if found.get("probe") == "blocked":
+                    host.problems.append(f"the managers cannot reach {host.address}: allow {CONTROL_PORT}/tcp to it")
+
+        for host in examined.values():
+            if isinstance(host, _Host):
+                await check(host)
+        hosts = await self._require_usable(examined, _oldest_manager_version(nodes.values()))
+        # Raft takes one change of its members at a time.
+        joining = asyncio.Semaphore(1 if role is NodeRole.MANAGER else MAX_PARALLEL_HOSTS)
+
+        async def add_one(host: _Host) -> None:
+            node_id = host.facts.node_id
+            if not node_id:
+                await self._install(host)
+            async with joining:
+                node_id = node_id or await self._join(cluster, host, role)
+                await self._wait_until_ready(cluster, node_id, role)
+            self._report(host.login, f"{'already' if host.facts.node_id else 'joined as'} a {enum_name(role)}")
+
+        results = await _for_each(hosts, add_one)
+        return {host.login: error for host, error in zip(hosts, results, strict=True) if error is not None}
+
+    async def cloud_init_script(self, cluster: Client, role: NodeRole, url: str) -> str:
+        """Return a script that downloads the archive from `url`, installs it, and joins one node to a swarm."""
+        archive, *others = await asyncio.to_thread(find_archives, self._named_archives, Path(self._scratch.name))
+        if others or archive.path.is_relative_to(self._scratch.name):
+            raise precondition(f"the script checks its download: name a copy of {url} with --archive")
+        oldest = _oldest_manager_version(await cluster.nodes.list())
+        if version_key(archive.manifest.version) < version_key(oldest):
+            raise precondition(f"{archive.path} is older than the managers, which run {oldest}: use that release")
+        token, address = await cluster.cluster.create_join_token(role, ttl_s=SCRIPT_TOKEN_TTL_S, uses=1)
+        manager = parse_address(address, "the manager's address")
+        return script("download_and_join", url, archive.directory_name, archive.sha256, manager.host, address, token)
+
+    async def uninstall(self, login: SshHost, connect: Callable[[], Client], *, with_data: bool) -> None:
+        """Drain a worker, remove it from the swarm that `connect` reaches, and remove the programs from its host."""
+        facts = checks.parse_facts(await self._shell.call(login, "facts", _ANY_REMOTE_ADDRESS))
+        if problem := checks.unknown_membership(facts):
+            raise precondition(problem)
+        if facts.is_installed and not facts.has_archive:
+            raise precondition("swarmpy was not installed from an archive there: remove it as it was installed")
+        if facts.node_role == enum_name(NodeRole.MANAGER) and facts.node_id:
+            raise precondition(
+                "it is a manager: run `swarmpy node demote` for it first. If it is the only one, "
+                "`swarmpy swarm leave --force` erases the swarm"
+            )
+        if facts.node_id:
+            async with connect() as cluster:
+                await self._remove_worker(cluster, login, facts.node_id)
+        if not (facts.is_installed or facts.has_archive or with_data):
+            self._report(login, "swarmpy is not installed")
+            return
+        await self._shell.call(login, "uninstall", *(("with-data",) if with_data else ()))
+        self._report(login, "uninstalled" if with_data else "uninstalled; its volumes are kept in /var/lib/swarmpy")
+
+    async def _examine(
+        self, logins: Sequence[SshHost], peer: str, peer_ports: Sequence[int]
+    ) -> dict[SshHost, _Host | SwarmError]:
+        async def examine(login: SshHost) -> _Host:
+            self._report(login, "checking")
+            asked_at = self._clock.now()
+            lines = await self._shell.call(login, "facts", peer or _ANY_REMOTE_ADDRESS, *map(str, peer_ports))
+            facts = checks.parse_facts(lines)
+            host = _Host(login, facts, checks.node_address(facts, has_peer=bool(peer)))
+            host.problems += checks.clock_problems(facts, asked_at, self._clock.now())
+            host.problems += filter(None, [checks.unknown_membership(facts)])
+            return host
+
+        return dict(zip(logins, await _for_each(logins, examine), strict=True))
+
+    async def _require_usable(
+        self, examined: Mapping[SshHost, _Host | SwarmError], min_version: str = ""
+    ) -> list[_Host]:
+        """Finish the checks, and return the hosts if none has a problem."""
+        hosts = [host for host in examined.values() if isinstance(host, _Host)]
+        if new := [host for host in hosts if not host.facts.is_installed]:
+            self._archives = await asyncio.to_thread(find_archives, self._named_archives, Path(self._scratch.name))
+        for host in new:
+            host.problems += checks.system_problems(host.facts, self._archives, min_version)
+        addresses = Counter(host.address for host in hosts if host.address)
+        for host in hosts:
+            if addresses[host.address] > 1:
+                host.problems.append(f"another of these hosts has its address, {host.address}: name each host once")
+        lines = [
+            f"{login}: {problem}"
+            for login, host in examined.items()
+            for problem in (host.problems if isinstance(host, _Host) else [host.message])
+        ]
+        if lines:
+            raise precondition("\n  ".join(("nothing was changed, because of these problems:", *lines)))
+        return hosts
+
+    async def _install(self, host: _Host) -> None:
+        if not host.facts.is_installed:
+            archive = checks.archive_for(host.facts, self._archives)
+            assert archive is not None, "the checks require one"
+            self._report(host.login, f"uploading {archive.path.name}")
+            await self._shell.upload(host.login, archive.path)
+            packages = host.facts.missing_packages.split() if host.facts.has_apt else []
+            self._report(host.login, f"installing {', '.join(('swarmpy', *packages))}")
+            await self._shell.call(host.login, "install_release", archive.directory_name, archive.sha256, host.address)
+        await self._shell.call(host.login, "start")
+
+    async def _join(self, cluster: Client, host: _Host, role: NodeRole) -> str:
+        self._report(host.login, "joining")
+        token, address = await cluster.cluster.create_join_token(role, ttl_s=TOKEN_TTL_S, uses=1)
+        async with self.connect(host.login) as client:
+            return (await client.node.join(address, token)).node_id
+
+    async def _wait_until_ready(self, cluster: Client, node_id: str, role: NodeRole) -> None:
+        async def is_ready() -> bool:
+            node = await cluster.nodes.get(node_id)
+            is_voter = node.manager is not None and node.manager.reachable and not node.manager.learner
+            return node.state is NodeState.READY and (is_voter or role is NodeRole.WORKER)
+
+        await self._wait(is_ready, "it has joined, but is not ready: see `journalctl -u swarmpyd` there")
+
+    async def _remove_worker(self, cluster: Client, login: SshHost, node_id: str) -> None:
+        try:
+            node = await cluster.nodes.get(node_id)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+            message = "it is not a node of this swarm: select its context, or run `swarmpy swarm leave` there"
+            raise precondition(message) from error
+        drained = msgspec.structs.replace(node.spec, availability=Availability.DRAIN)
+        for warning in await cluster.nodes.impact(node_id, drained):
+            self._report(login, f"Warning: {warning}")
+        self._report(login, "draining")
+        await cluster.nodes.update(node, drained)
+
+        async def is_empty() -> bool:
+            return not any(task.occupies_node for task in await cluster.tasks.list(TaskFilter(node_ids=(node_id,))))
+
+        await self._wait(is_empty, f"it was set to drain, but still has tasks: see `swarmpy node ps {node.name}`")
+        async with self.connect(login) as client:
+            await client.node.leave()
+        await cluster.nodes.remove(node_id, force=True)
+
+    async def _wait(self, is_done: Callable[[], Awaitable[bool]], problem: str) -> None:
+        deadline_s = self._clock.monotonic() + WAIT_TIMEOUT_S
+        while not await is_done():
+            if self._clock.monotonic() > deadline_s:
+                raise SwarmError(Code.UNAVAILABLE, problem)
+            await self._clock.sleep(POLL_INTERVAL_S)
+
+
+async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]]) -> list[T | SwarmError]:
+    """Work on several hosts at a time. One host's error does not stop the others."""
+    limit = asyncio.Semaphore(MAX_PARALLEL_HOSTS)
+
+    async def attempt(item: Item) -> T | SwarmError:
+        async with limit:
+            try:
+                return await work(item)
+            except SwarmError as error:
+                return error
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(attempt(item)) for item in items]
+    return [task.result() for task in tasks]
+
+
+def _manager_ports(advertised: Address | None) -> tuple[int, int]:
+    control = advertised or Address("", CONTROL_PORT)
+    return control.port, bootstrap_address(control).port
+
+
+def _oldest_manager_version(nodes: Iterable[Node]) -> str:
+    versions = (node.description.engine_version for node in nodes if node.manager is not None)
+    return min(versions, key=version_key, default="")
+
+
+def _membership_problems(node: Node | None, role: NodeRole) -> list[str]:
+    if node is None:
+        return ["it is a node of another swarm, or was removed from this one: run `swarmpy swarm leave` there first"]
+    if node.spec.role is not role:
+        command = "promote" if role is NodeRole.MANAGER else "demote"
+        return [f"it is a {enum_name(node.spec.role)}: leave it out, or run `swarmpy node {command} {node.name}`"]
+    return []

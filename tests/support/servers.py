@@ -1,0 +1,93 @@
+"""Servers without swarmpy: a real sshd in network, mount and PID namespaces, with stand-ins for systemctl and apt-get.
+
+What is installed on them ends with them. The user's machine is in the same test network, and nothing else is reachable.
+"""
+
+from __future__ import annotations
+
+import platform
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from scripts.archive import write_launchers
+from scripts.cluster import Namespaces, blocking_until
+from swarmpy import __version__
+from swarmpy.provision.archive import Manifest, pack
+from tests.support.sshd import Laptop, generate_key, write_script
+
+_BOOT = """
+set -eu
+mount -t tmpfs -o size=2g disk "$1/disk"
+for directory in /etc /opt /usr/local/bin; do
+    upper=$1/disk/upper$directory work=$1/disk/work$directory
+    mkdir -p "$upper" "$work"
+    mount -t overlay -o "lowerdir=$directory,upperdir=$upper,workdir=$work" overlay "$directory"
+done
+mount -t tmpfs -o size=2g state /var/lib
+mount -t tmpfs run /run
+mkdir -p /run/sshd /run/systemd/system /etc/systemd/system
+rm -rf /opt/swarmpy /usr/local/bin/swarmpy /usr/local/bin/swarmpyd /etc/default/swarmpyd
+echo "$2" >/proc/sys/kernel/hostname
+echo 'guest:*:4711:4711::/:/bin/sh' >>/etc/passwd
+cp "$1/authorized_keys" /etc/authorized_keys
+chmod 644 /etc/authorized_keys
+"$3" -D -e -f "$1/config" &
+wait
+"""
+_SYSTEMCTL = """
+case "$*" in
+"enable --quiet --now swarmpyd")
+    flock --nonblock /var/lib/swarmpy/lock true 2>/dev/null || [ ! -d /var/lib/swarmpy ] || exit 0
+    . /etc/default/swarmpyd
+    setsid /usr/local/bin/swarmpyd --containerd off $SWARMPYD_OPTIONS </dev/null >>/run/swarmpyd.log 2>&1 &
+    until /usr/local/bin/swarmpy info >/dev/null 2>&1; do sleep 0.2; done ;;
+daemon-reload | disable*) ;;
+*) exit 1 ;;
+esac
+"""
+
+
+def make_archive(directory: Path, version: str = __version__) -> Path:
+    """Return a release archive whose Python is the one that runs the tests."""
+    release = directory / f"release-{version}"
+    write_script(release / "python/bin/python3", f'exec {sys.executable} "$@"')
+    write_launchers(release)
+    return pack(release, Manifest(version, platform.machine(), "2.17"), directory)
+
+
+class Server:
+    def __init__(self, directory: Path, network: Namespaces, number: int, laptop: Laptop) -> None:
+        self.name, self.address = f"server{number}", network.address(number)
+        self.login = f"root@{self.address}"
+        self.programs = directory / "bin"
+        (directory / "disk").mkdir(parents=True)
+        write_script(self.programs / "systemctl", _SYSTEMCTL)
+        write_script(self.programs / "apt-get", "true")
+        (directory / "authorized_keys").write_text(laptop.public_key)
+        with laptop.known_hosts.open("a") as file:
+            file.write(f"{self.address} {generate_key(directory / 'host_key')}")
+        (directory / "config").write_text(
+            f"HostKey {directory}/host_key\nPidFile none\nStrictModes no\nAuthorizedKeysFile /etc/authorized_keys\n"
+            f"PermitUserRC no\nSetEnv HOME=/run PATH={self.programs}:/usr/local/bin:/usr/bin:/bin\n"
+        )
+        log, sshd = directory / "log", Path(shutil.which("sshd") or "sshd").resolve()
+        isolate = ("unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc")
+        command = (*network.locate(number).nsenter, *isolate, "sh", "-c", _BOOT, "sh", directory, self.name, sshd)
+        with log.open("wb") as file:
+            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+        blocking_until(lambda: "Server listening" in log.read_text(), what=f"sshd listens (see {log})")
+
+    def path(self, name: str) -> Path:
+        """Return the path of one of the server's files."""
+        return Path(f"/proc/{self._process.pid}/root{name}")
+
+    def run(self, script: str) -> str:
+        """Run a shell script in the server's network and mount namespaces."""
+        command = ("nsenter", f"--target={self._process.pid}", "--net", "--mount", "/bin/sh", "-c", script)
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    def power_off(self) -> None:
+        self._process.kill()
+        self._process.wait()

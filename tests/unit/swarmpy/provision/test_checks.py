@@ -1,0 +1,73 @@
+"""The checks of a host before an installation."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.errors import SwarmError
+from swarmpy.provision import checks
+from swarmpy.provision.archive import Manifest, ReleaseArchive
+
+ARCHIVES = [
+    ReleaseArchive(Path(f"{name}.tar.gz"), Manifest("0.10.0", name, "2.34"), "0" * 64, 300_000_000)
+    for name in ("aarch64", "x86_64")
+]
+DEBIAN = checks.HostFacts(1000, "Linux", "x86_64", 10**10, 10**10, "Debian", "2.36", has_systemd=True, has_apt=True)
+
+
+@pytest.mark.parametrize(
+    ("changes", "problems"),
+    [
+        ({"missing_packages": "containerd runc"}, []),
+        ({"has_apt": False, "missing_packages": "haproxy"}, []),
+        ({"has_apt": False, "missing_packages": "runc haproxy"}, ["install runc first"]),
+        ({"architecture": "armv7l"}, ["no archive for its architecture, armv7l"]),
+        ({"glibc": "2.9"}, ["has glibc 2.9, and the archive needs 2.34"]),
+        ({"glibc": "", "has_systemd": False}, ["has no glibc", "does not run systemd"]),
+        ({"free_state_bytes": 10**6}, ["/var/lib has 976.6KiB free"]),
+    ],
+)
+def test_system_problems(changes, problems):
+    found = list(checks.system_problems(replace(DEBIAN, **changes), ARCHIVES, "0.9.0"))
+    assert len(found) == len(problems)
+    assert all(part in text for part, text in zip(problems, found, strict=True)), found
+
+
+@pytest.mark.parametrize(
+    ("login", "route", "has_peer", "address"),
+    [
+        ("10.0.0.2", "203.0.113.2", False, "10.0.0.2"),
+        ("203.0.113.2", "10.0.0.2", True, "10.0.0.2"),
+        ("2001:db8::2", "10.0.0.2", False, "10.0.0.2"),
+        ("2001:db8::2", "", False, "2001:db8::2"),
+        ("127.0.0.1", "10.0.0.2", False, "10.0.0.2"),
+        ("fe80::2%eth0", "$(x)", False, ""),
+    ],
+)
+def test_node_address(login, route, has_peer, address):
+    assert checks.node_address(replace(DEBIAN, login_address=login, route_address=route), has_peer=has_peer) == address
+
+
+def test_a_slow_login_is_not_taken_for_a_wrong_clock():
+    assert list(checks.clock_problems(DEBIAN, 800.0, 1200.0)) == []
+    assert "ahead of" in next(checks.clock_problems(DEBIAN, 800.0, 900.0))
+
+
+def test_a_port_of_another_program_is_a_problem():
+    (problem,) = checks.port_problems(replace(DEBIAN, listening_ports="22 2377 23780"), (2377, 2378), ())
+    assert problem.startswith("port 2377/tcp is in use")
+
+
+def test_a_member_that_does_not_respond_is_not_taken_for_a_new_host():
+    stopped = replace(DEBIAN, is_installed=True, node_state="stopped")
+    assert checks.unknown_membership(stopped) == ""
+    assert "systemctl start swarmpyd" in checks.unknown_membership(replace(stopped, has_identity=True))
+    assert "swarm unlock" in checks.unknown_membership(replace(stopped, node_id="n", node_state="locked"))
+
+
+def test_incomplete_facts_are_an_error():
+    with pytest.raises(SwarmError, match="nodes need Linux"):
+        checks.parse_facts({"kernel": "Darwin"})
