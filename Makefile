@@ -15,7 +15,7 @@ JOBS ?= 6
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help dev demo test check format docs reference proto sim sim-planted ci-faults faults trial bench e2e wheel archive clean
+.PHONY: help dev demo unit test check format docs reference proto sim sim-planted ci-faults faults trial bench e2e wheel archive clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -35,6 +35,15 @@ dev: $(STAMP) ## Create .venv with all development dependencies
 
 demo: $(STAMP) ## Run a demo on a local five-node cluster (KEEP=1 leaves it running)
 	@$(BIN)/python -m scripts.demo $(if $(filter-out 0,$(KEEP)),--keep) $(if $(DEMO_PORT),--port $(DEMO_PORT))
+
+# One pytest process for each package: xdist would collect every test in each worker, and relay every result.
+UNIT_PACKAGES := $(patsubst tests/%/__init__.py,%,$(wildcard tests/unit/*/__init__.py))
+
+unit: $(STAMP) ## Run the unit tests that are not marked slow (`make unit/manager/raft` runs one directory)
+	@$(MAKE) --no-print-directory --jobs $(JOBS) --keep-going --output-sync $(UNIT_PACKAGES)
+
+unit/%: $(STAMP)
+	@$(BIN)/python -m pytest -q -m "not slow" tests/$@
 
 test: $(STAMP) ## Run all tests, JOBS=6 at a time (the last line lists what skipped tests need)
 	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -q
