@@ -1,7 +1,25 @@
 """Volume affinity: which node holds a replica's data, and whether its next task must wait for that node. Pure.
 
-A volume claim records that a slot wrote to a volume or directory on a node. Stored claims lag behind the tasks, and do
-not exist before all managers are upgraded. Lookups therefore merge them with claims derived from the slot's tasks.
+A local volume is only a name. A task that starts on another node gets an empty volume of that name, without any error.
+Tasks cannot remember where the data is, since they are deleted with their service. So a *claim* records that a slot
+wrote to a volume or directory on a node. It is keyed by the service's name rather than its id, to survive `stack rm`.
+
+A slot's claims answer three questions, which are the fields of `VolumeNodeAffinity`: where its next task should go,
+whether it may go anywhere else, and what the user is told if it does. Take `db.1` with the setting `prefer`:
+
+    event              claims, newest first   the next task
+    it runs on node1   node1                  goes to node1, also after an update or a new deploy
+    node1 fails        node1                  starts on node2; the data on node1 is reported as left behind
+    node1 returns      node2, node1           stays on node2, which has the latest writes
+    node2 fails        node2, node1           waits for node2
+
+The last row is the exception to `prefer`. Going back to node1 would look like a recovery, but would hide every write
+since the first failure, and each further outage would switch copies again. With `require`, the task already waits in
+the second row, until the node returns or the user releases the claim.
+
+Stored claims lag behind the tasks, and do not exist before all managers are upgraded. Lookups therefore merge them with
+claims derived from the slot's tasks. `dispatcher/volume_claims.py` stores claims, and `scheduler/data_locality.py` acts
+on them.
 """
 
 from __future__ import annotations

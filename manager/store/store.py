@@ -1,4 +1,27 @@
-"""The `Store` class, which combines the applied state, the overlay, the transaction queue and the watch history."""
+"""The replicated store: transactions that run one at a time, without each waiting for the disk.
+
+A transaction is a plain function. It runs on the leader without an await, so it needs no lock and never conflicts with
+another. What goes to the Raft log is the rows that it changed, and followers store those without running any logic.
+
+Waiting for the log after each transaction would allow one write per round trip. Instead, changed rows stay in an
+overlay until they are applied, and the next transaction reads through it. Take two commands on a service with 3
+replicas:
+
+                            a transaction sees   `view` and watches see   replies
+    scale to 5 runs         5                    3
+    add a label runs        5, label             3
+    entry 1 is applied      5, label             5                        to the first command
+    entry 2 is applied      5, label             5, label                 to the second
+
+The second command has kept the first one's change, although that was not yet durable. Nobody else has seen either
+change early: readers get only applied state, and a reply waits for every write that it may depend on. That includes an
+error, such as "name in use", and the result of a transaction that wrote nothing.
+
+So if entry 1 is lost, for example in a leader change, entry 2 must not take effect: it would store the 5 replicas of a
+command that failed. Each entry therefore carries the digest of the one before it, and every manager skips an entry
+whose predecessor it has not applied (`state.py`). The leader then discards its overlay, and fails all pending
+transactions. Their clients retry with the same request id, which returns the first result if the write did get through.
+"""
 
 from __future__ import annotations
 
