@@ -88,7 +88,7 @@ class TaskNamespace(Message, frozen=True):
         places: the task's names on node-local networks.
         nicknames: aliases for other tasks that only this task resolves.
         ports: node ports forwarded to the task. DNAT covers IPv4; the load balancer handles IPv6 clients.
-        stack: the task's stack, whose services it resolves if it is on no network.
+        stack: the task's stack, whose short names take precedence. On no network, it resolves no other stack's.
     """
 
     task_id: str

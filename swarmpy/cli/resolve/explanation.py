@@ -61,7 +61,7 @@ def explain_response(
     name: str, response: DnsLookupResponse, origin: DnsQueryOrigin, swarm: DnsClusterView
 ) -> DnsExplanation:
     """Explain what a name resolves to and which tasks back it, or why the querying task or node cannot see it."""
-    found = match_name(name, swarm.subjects, origin.networks, swarm.networks)
+    found = match_name(name, swarm.subjects, origin.networks, swarm.networks, origin.stack)
     if found is None:
         return DnsExplanation(tuple(_explain_no_match(name, response, origin, swarm)))
     if not origin.sees(subject := found.subjects[0][0]):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from ipaddress import IPv4Address
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -88,27 +89,31 @@ def candidate_service_names(name: str) -> frozenset[str]:
 
 
 def match_name(
-    name: str, subjects: Sequence[DnsTarget], networks: Collection[str], network_names: Mapping[str, str]
+    name: str,
+    subjects: Sequence[DnsTarget],
+    networks: Collection[str],
+    network_names: Mapping[str, str],
+    own_stack: str = "",
 ) -> DnsNameMatch | None:
     """Return the services or containers that a DNS name matches on the given networks, or None.
 
     Args:
         networks: network IDs. If empty, match service names as a node's DNS server does.
         network_names: network names by ID.
+        own_stack: the stack of the querying task, whose short names and hostnames take precedence.
     """
+    named = partial(_match_name_or_alias, subjects=subjects, own_stack=own_stack)
     labels = split_labels(name) or [""]
     full_name, rest = ".".join(labels), ".".join(labels[1:])
-    if found := _match_name_or_alias(full_name, subjects, networks):
+    if found := named(full_name, networks):
         return DnsNameMatch(found)
-    if rest and (found := _filter_by_selector(labels[0], _match_name_or_alias(rest, subjects, networks))):
+    if rest and (found := _filter_by_selector(labels[0], named(rest, networks))):
         return DnsNameMatch(found, labels[0])
-    if len(labels) > 2 and (
-        found := _filter_by_selector(labels[2], _match_name_or_alias(labels[0], subjects, networks))
-    ):
+    if len(labels) > 2 and (found := _filter_by_selector(labels[2], named(labels[0], networks))):
         return DnsNameMatch(found, labels[2])  # a task's PTR name: SERVICE.SLOT.ID
     if len(labels) in (2, 3):
         stack = labels[-1]
-        found = _match_name_or_alias(f"{stack}_{labels[-2]}", subjects, networks)
+        found = named(f"{stack}_{labels[-2]}", networks)
         found = tuple(pair for pair in found if pair[0].stack.lower() == stack)
         found = found if len(labels) == 2 else _filter_by_selector(labels[0], found)
         if found:
@@ -116,13 +121,10 @@ def match_name(
     matched_networks = {
         network_id for network_id in networks if network_names.get(network_id, "").lower() == labels[-1]
     }
-    if (
-        matched_networks
-        and len(labels) > 1
-        and (found := _match_name_or_alias(".".join(labels[:-1]), subjects, matched_networks))
-    ):
+    if matched_networks and len(labels) > 1 and (found := named(".".join(labels[:-1]), matched_networks)):
         return DnsNameMatch(found)
     found = tuple(_match_hostname(full_name, subjects, networks))
+    found = tuple(pair for pair in found if own_stack and pair[0].stack == own_stack) or found
     return DnsNameMatch(found, TASKS_LABEL, is_hostname=True) if found else None
 
 
@@ -138,14 +140,16 @@ def _match_hostname(
 
 
 def _match_name_or_alias(
-    name: str, subjects: Iterable[DnsTarget], networks: Collection[str]
+    name: str, networks: Collection[str], *, subjects: Iterable[DnsTarget], own_stack: str
 ) -> tuple[tuple[DnsTarget, frozenset[str]], ...]:
     """Return the services or containers called `name`, with their networks. Real names take priority over aliases."""
     if not networks:
         return tuple((s, frozenset[str]()) for s in subjects if s.noun == "service" and s.name.lower() == name)
     found = [(s, frozenset(n for n in networks if name in s.names.get(n, ()))) for s in subjects]
     found = [(subject, matched_networks) for subject, matched_networks in found if matched_networks]
-    return tuple([pair for pair in found if pair[0].name.lower() == name] or found)
+    long_name = f"{own_stack}_{name}".lower()
+    own = [pair for pair in found if own_stack and pair[0].stack == own_stack and pair[0].name.lower() == long_name]
+    return tuple(own or [pair for pair in found if pair[0].name.lower() == name] or found)
 
 
 def _filter_by_selector(

@@ -12,6 +12,8 @@ These names resolve in addition to those in `view`, with or without the `.swarm`
 A task's own names (<host name>, <slot>.<service> and <task id>.<service>) resolve to the ready tasks that have them, or
 else to those that are not ready. Members of a cluster such as etcd become ready only after they have found each other.
 
+Stacks that share a network may each have a `db`, or a task `pg-1`. A task resolves such a name to its own stack's.
+
 On node-local networks a container resolves by its name and aliases, optionally followed by the network name.
 """
 
@@ -47,7 +49,7 @@ _REVERSE: Final = ("in-addr", "arpa")
 
 def make_view(zone: Zone, scope: Scope, stack: str = "") -> DnsView:
     """Return the DNS view for a task of `stack` that is attached to the networks in `scope`."""
-    return NetworkScopedDnsView(zone, scope) if scope else NoNetworkDnsView(zone, stack)
+    return NetworkScopedDnsView(zone, scope, stack) if scope else NoNetworkDnsView(zone, stack)
 
 
 class NoNetworkDnsView(HostDnsView):
@@ -73,11 +75,12 @@ class NoNetworkDnsView(HostDnsView):
 
 
 class NetworkScopedDnsView(DnsView):
-    """The DNS names that a task sees when it is attached to the networks in `scope`."""
+    """The DNS names that a task of `stack` sees when it is attached to the networks in `scope`."""
 
-    def __init__(self, zone: Zone, scope: Scope) -> None:
+    def __init__(self, zone: Zone, scope: Scope, stack: str) -> None:
         super().__init__(zone)
         self._scope = scope
+        self._stack = stack.lower()
 
     def find(self, labels: Labels) -> ResolvedName | DnsMissReason:
         if tuple(labels[-2:]) == _REVERSE:
@@ -106,14 +109,21 @@ class NetworkScopedDnsView(DnsView):
         """
         neighbours = self.zone.table.neighbours
         task_ids = neighbours.tasks_with_hostname(name)
-        found = []
+        found: list[Backend] = []
+        own: list[Backend] = []
         for service_id in sorted({neighbours.rows[task_id].service_id for task_id in task_ids}):
             if (endpoint := self.zone.service(service_id)) is not None:
                 network_ids = self._scope.intersection(
                     service_network.network_id for service_network in endpoint.networks
                 )
-                found += [member for member in self._members(endpoint, network_ids) if member.task_id in task_ids]
-        return ResolvedName(addresses_of(self._most_ready(found))) if found else None
+                members = [member for member in self._members(endpoint, network_ids) if member.task_id in task_ids]
+                found += members
+                if self._is_in_own_stack(endpoint):
+                    own += members
+        return ResolvedName(addresses_of(self._most_ready(own or found))) if found else None
+
+    def _is_in_own_stack(self, endpoint: ServiceEndpoint) -> bool:
+        return bool(self._stack) and endpoint.stack.lower() == self._stack
 
     def _find_local(self, name: str) -> ResolvedName | None:
         """Look up a container on node-local networks. Not cached, because the cache is invalidated only by service
@@ -183,7 +193,8 @@ class NetworkScopedDnsView(DnsView):
     def _services(self, name: str) -> list[tuple[ServiceEndpoint, Scope]]:
         """Return the services that `name` refers to, each with the client's networks on which it does.
 
-        A service with exactly that name takes precedence over services that have it as an alias.
+        The service of the client's stack with that short name comes first, then a service with exactly that name, and
+        then all that have it as an alias.
         """
         network_ids: defaultdict[str, set[str]] = defaultdict(set)
         for network_id in self._scope:
@@ -192,7 +203,9 @@ class NetworkScopedDnsView(DnsView):
         found = [
             (e, frozenset(network_ids[key])) for key in sorted(network_ids) if (e := self.zone.service(key)) is not None
         ]
-        return [pair for pair in found if pair[0].name.lower() == name] or found
+        long_name = f"{self._stack}_{name}"
+        own = [pair for pair in found if pair[0].name.lower() == long_name and self._is_in_own_stack(pair[0])]
+        return own or [pair for pair in found if pair[0].name.lower() == name] or found
 
     def _reachable_backends(self, endpoint: ServiceEndpoint, network_ids: Scope, part: str = "") -> tuple[Backend, ...]:
         return self._as_reached(self.candidates(part, endpoint), endpoint, network_ids)
@@ -261,7 +274,7 @@ class NetworkScopedDnsView(DnsView):
         networks = self._networks_named(labels[-1])
         if not networks or len(labels) < 2:
             return None
-        return NetworkScopedDnsView(self.zone, frozenset(networks)).service(".".join(labels[:-1]), tokens)
+        return NetworkScopedDnsView(self.zone, frozenset(networks), self._stack).service(".".join(labels[:-1]), tokens)
 
     def _networks_named(self, name: str) -> list[str]:
         networks = self.zone.table.neighbours.networks

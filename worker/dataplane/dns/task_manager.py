@@ -4,7 +4,7 @@ The worker registers namespaces (`serve`, `erase`, `replace`). `run` opens socke
 namespaces that are gone, whether or not the worker reported it.
 
 Like those of published ports, the sockets outlive this process, so queries sent during a restart are answered by its
-successor. Tasks on the same networks share a response cache.
+successor. Tasks of one stack on the same networks share a response cache.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class NetworkNamespaceAccess(Protocol):
 
 
 class _TaskScope(NamedTuple):
-    """Everything that determines which names a task resolves. `stack` matters only for a task on no network."""
+    """Everything that determines which names a task resolves."""
 
     networks: Scope
     stack: str
@@ -284,7 +284,7 @@ class TaskDnsManager:
         known = [place.network_id for place in row.addresses] if row else []
         own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
         networks = frozenset((*namespace.networks, *known, *own))
-        return _TaskScope(networks, "" if networks else namespace.stack)
+        return _TaskScope(networks, namespace.stack)
 
     def _rescope(self, running: _RunningTaskServer) -> None:
         scope = self._scope(running.namespace)

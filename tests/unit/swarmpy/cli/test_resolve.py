@@ -168,3 +168,12 @@ def test_dns_targets_are_built_from_services_and_containers() -> None:
     container = container_target(row, NODES)
     assert container.names["f"] == {"store", "shop", "c" * 12, "c" * 64}
     assert container.members[0].flaw == ""
+
+
+@pytest.mark.parametrize("name", ["db", "tasks.db", "1.db", "db.back", "db-main"])
+def test_a_short_name_matches_the_service_of_the_same_stack(name: str) -> None:
+    subjects = [DB._replace(name=f"{one}_db", stack=one, names={"b": frozenset({"db"})}) for one in ("st", "other")]
+    for stack, expected in {"st": ["st_db"], "third": ["st_db", "other_db"]}.items():
+        found = match_name(name, subjects, "b", NETWORKS, stack)
+        assert found is not None
+        assert [subject.name for subject, _ in found.subjects] == expected

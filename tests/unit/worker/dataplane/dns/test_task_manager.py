@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import dnslib
+from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
@@ -143,6 +144,33 @@ def is_free(namespace: TaskNamespace) -> bool:
         except OSError:
             return False
         return True
+
+
+async def test_stacks_on_one_network_resolve_their_own_short_names(tmp_path: Path) -> None:
+    numbers = {"shop": 3, "blog": 4}
+    update = EndpointsUpdate(
+        revision=2,
+        services=tuple(
+            service_on_networks(f"{stack}_db", {"net1": f"10.1.0.{n}"}, aliases={"net1": ["db", "any"]}, stack=stack)
+            for stack, n in numbers.items()
+        ),
+        backends=tuple(task(stack, f"id-{stack}_db", slot=1) for stack in numbers),
+        neighbours=tuple(
+            replace(neighbour(stack, f"{stack}_db", f"10.1.1.{n}"), hostname="pg-1") for stack, n in numbers.items()
+        ),
+    )
+    async with running(tmp_path) as it:
+        it.apply(update)
+        clients = {stack: replace(it.namespace(f"in-{stack}", networks=("net1",)), stack=stack) for stack in numbers}
+        outsider = it.namespace("t1")
+        await it.serve(outsider, *clients.values())
+        for stack, n in numbers.items():
+            for name in ("db", "db.net-1"):
+                assert await ask(clients[stack], name) == [f"10.1.0.{n}"]
+            for name in ("tasks.db", "1.db", "pg-1"):
+                assert await ask(clients[stack], name) == [f"10.1.1.{n}"]
+        assert await ask(clients["shop"], "db.blog") == ["10.1.0.4"]
+        assert await ask(clients["shop"], "any") == await ask(outsider, "db") == ["10.1.0.3", "10.1.0.4"]
 
 
 async def test_client_is_identified_by_its_socket(tmp_path: Path) -> None:
