@@ -117,6 +117,7 @@ class UnavailableServiceHandler(grpc.GenericRpcHandler):
         return grpc.stream_stream_rpc_method_handler(self._reject)
 
     async def _reject(self, requests: AsyncIterator[bytes], context: Any) -> None:
+        await anext(requests, None)  # a caller whose write fails because the call has ended does not get the status
         raise precondition(self._reason)
 
 

@@ -15,7 +15,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc
 from swarmpy.errors import Code, NotLeaderError, SwarmError
 from swarmpy.rpc.dial import COMMON, MAX_MESSAGE_BYTES, unix_channel
-from swarmpy.rpc.server import MAX_DETAILS_BYTES, AuthAndErrorInterceptor, Authorize
+from swarmpy.rpc.server import MAX_DETAILS_BYTES, AuthAndErrorInterceptor, Authorize, UnavailableServiceHandler
 from swarmpy.rpc.status import connect_failure_reason, to_error
 
 
@@ -174,3 +174,23 @@ async def test_a_stream_works_behind_an_interceptor_that_iterates_over_it(tmp_pa
         with pytest.raises(grpc.RpcError) as raised:
             await call.read()
     assert to_error(raised.value).code is Code.COMPACTED
+
+
+async def test_unavailable_service_gives_its_reason_to_a_caller_that_writes_late(tmp_path: Path) -> None:
+    """A tunnel opens the call first, and writes the request when it arrives."""
+    server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(),), options=COMMON)
+    server.add_generic_rpc_handlers((UnavailableServiceHandler("a.Missing", "it is disabled"),))
+    server.add_insecure_port(f"unix:{tmp_path}/s")
+    await server.start()
+    try:
+        async with unix_channel(tmp_path / "s") as channel:
+            call = channel.stream_stream("/a.Missing/List")()
+            for _ in range(3):  # later calls finish while the first is still open
+                with pytest.raises(grpc.RpcError):
+                    await channel.unary_unary("/a.Missing/List")(b"")
+            await call.write(b"")
+            with pytest.raises(grpc.RpcError) as failure:
+                await call.read()
+    finally:
+        await server.stop(0)
+    assert to_error(failure.value).message == "it is disabled"
