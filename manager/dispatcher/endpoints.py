@@ -28,7 +28,7 @@ from swarmpy.model.endpoints import (
     ServiceNetwork,
     TaskHostPorts,
 )
-from swarmpy.model.hostnames import task_hostname
+from swarmpy.model.hostnames import first_hostname, task_hostname
 from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_withheld
@@ -61,6 +61,7 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         counts_connections=policy is not None and bool(policy.connections or policy.idle_after_s),
         scales_to_zero=service.scales_to_zero,
         volumes=_volume_patterns(service) if service.scales_to_zero else (),
+        first_hostname=first_hostname(service),
     )
 
 

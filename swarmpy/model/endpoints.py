@@ -144,6 +144,8 @@ class ServiceEndpoint(Model, frozen=True):
     `counts_connections` keeps the published ports out of the kernel, which counts nothing. With `scales_to_zero`, a
     client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`. Such a service has no
     container while it is idle, so its named `volumes`, with `*` for templates, are listed for prune to skip.
+
+    Services with the same `first_hostname` give their tasks the same hostnames; see `swarmpy.model.hostnames`.
     """
 
     service_id: str
@@ -156,6 +158,7 @@ class ServiceEndpoint(Model, frozen=True):
     counts_connections: bool = False
     scales_to_zero: bool = False
     volumes: tuple[str, ...] = ()
+    first_hostname: str = ""
 
 
 class Backend(Model, frozen=True):

@@ -29,3 +29,14 @@ def task_hostname(service: Service, task: Task, node: Node) -> str:
         return expand(template, fields, service.spec.labels, steps=TemplateStepBudget(HOSTNAME_STEPS)).lower()
     except SwarmError:  # the worker rejects the task, and reports why
         return ""
+
+
+def first_hostname(service: Service) -> str:
+    """Return the hostname of slot 1, whether or not it has a task; empty if that depends on the node or the task's ID.
+
+    If two services have the same one, such as `pg-1`, their other hostnames are taken to collide too.
+    """
+    template = service.spec.task.container.hostname
+    if not template or ".Node." in template or ".Task.ID" in template:
+        return ""
+    return task_hostname(service, Task(id="", service_id=service.id, spec_version=0, slot=1), Node(id=""))

@@ -118,6 +118,12 @@ def _explain_no_match(
     if response.addresses or response.others:
         yield "Nothing in the swarm has that name: the response came from an upstream DNS server."
         return
+    if (shadowed := match_name(name, swarm.subjects, origin.networks, swarm.networks)) is not None:
+        yield (
+            f"The stack {origin.stack} uses that hostname itself, but has no task with it now. "
+            f"It does not resolve to the {shadowed.subjects[0][0].title} instead."
+        )
+        return
     elsewhere = match_name(name, swarm.subjects, frozenset(swarm.networks), swarm.networks)
     if origin.networks and elsewhere is not None:
         origin_networks = _format_network_names(origin.networks, swarm)

@@ -123,8 +123,12 @@ def match_name(
     }
     if matched_networks and len(labels) > 1 and (found := named(".".join(labels[:-1]), matched_networks)):
         return DnsNameMatch(found)
-    found = tuple(_match_hostname(full_name, subjects, networks))
-    found = tuple(pair for pair in found if own_stack and pair[0].stack == own_stack) or found
+    own = [
+        one for one in subjects if own_stack and one.stack == own_stack and not one.names.keys().isdisjoint(networks)
+    ]
+    taken = {one.first_hostname for one in own if one.first_hostname}
+    others = (one for one in subjects if one.first_hostname not in taken)
+    found = tuple(_match_hostname(full_name, own, networks)) or tuple(_match_hostname(full_name, others, networks))
     return DnsNameMatch(found, TASKS_LABEL, is_hostname=True) if found else None
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from swarmpy.ids import short_id
 from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.hostnames import task_hostname
+from swarmpy.model.hostnames import first_hostname, task_hostname
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_canary, is_retired, is_withheld
@@ -60,6 +60,7 @@ class DnsTarget(NamedTuple):
         names: its name and aliases, by network ID.
         vips: its virtual IPs by network ID; empty with DNS round-robin.
         vip_index: the index from which its node-local VIP is derived; 0 if it has none.
+        first_hostname: the hostname of its slot 1; see `swarmpy.model.hostnames`.
     """
 
     noun: str
@@ -69,6 +70,7 @@ class DnsTarget(NamedTuple):
     vips: Mapping[str, str] = {}
     vip_index: int = 0
     members: tuple[DnsTargetContainer, ...] = ()
+    first_hostname: str = ""
 
     @property
     def title(self) -> str:
@@ -94,6 +96,7 @@ def service_target(service: Service, tasks: Iterable[Task], nodes: Mapping[str, 
         {vip.network_id: vip.address for vip in service.endpoint.vips} if has_vip else {},
         service.endpoint.vip_index if has_vip else 0,
         tuple(members),
+        first_hostname(service),
     )
 
 

@@ -12,7 +12,8 @@ These names resolve in addition to those in `view`, with or without the `.swarm`
 A task's own names (<host name>, <slot>.<service> and <task id>.<service>) resolve to the ready tasks that have them, or
 else to those that are not ready. Members of a cluster such as etcd become ready only after they have found each other.
 
-Stacks that share a network may each have a `db`, or a task `pg-1`. A task resolves such a name to its own stack's.
+Stacks that share a network may each have a `db`, or a task `pg-1`. A task resolves such a name to its own stack's,
+and to nothing while its own `pg-1` is missing: a client that tries `pg-1,pg-2` would write to the wrong database.
 
 On node-local networks a container resolves by its name and aliases, optionally followed by the network name.
 """
@@ -112,7 +113,7 @@ class NetworkScopedDnsView(DnsView):
         found: list[Backend] = []
         own: list[Backend] = []
         for service_id in sorted({neighbours.rows[task_id].service_id for task_id in task_ids}):
-            if (endpoint := self.zone.service(service_id)) is not None:
+            if (endpoint := self.zone.service(service_id)) is not None and not self._is_shadowed(endpoint):
                 network_ids = self._scope.intersection(
                     service_network.network_id for service_network in endpoint.networks
                 )
@@ -121,6 +122,13 @@ class NetworkScopedDnsView(DnsView):
                 if self._is_in_own_stack(endpoint):
                     own += members
         return ResolvedName(addresses_of(self._most_ready(own or found))) if found else None
+
+    def _is_shadowed(self, endpoint: ServiceEndpoint) -> bool:
+        """Return whether a service of another stack has the same hostnames as one of the client's stack."""
+        index, hostname = self.zone.service_index, endpoint.first_hostname
+        ids = (key for network_id in self._scope for key in index.with_first_hostname(network_id, hostname))
+        has_own = any(other is not None and self._is_in_own_stack(other) for other in map(self.zone.service, ids))
+        return has_own and not self._is_in_own_stack(endpoint)
 
     def _is_in_own_stack(self, endpoint: ServiceEndpoint) -> bool:
         return bool(self._stack) and endpoint.stack.lower() == self._stack

@@ -79,11 +79,12 @@ class ResolvedName:
 
 
 class NetworkServiceIndex:
-    """Maps (network, lower-cased name or alias) and (network, VIP) to service IDs."""
+    """Maps (network, lower-cased name or alias), (network, VIP) and (network, first hostname) to service IDs."""
 
     def __init__(self) -> None:
         self._named: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
         self._vips: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+        self._hostnames: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
 
     def add(self, endpoint: ServiceEndpoint) -> None:
         for network in endpoint.networks:
@@ -91,16 +92,23 @@ class NetworkServiceIndex:
                 self._named[network.network_id, name.lower()].add(endpoint.service_id)
             if network.vip:
                 self._vips[network.network_id, network.vip].add(endpoint.service_id)
+            if endpoint.first_hostname:
+                self._hostnames[network.network_id, endpoint.first_hostname].add(endpoint.service_id)
 
     def remove(self, endpoint: ServiceEndpoint) -> None:
         for network in endpoint.networks:
             for name in (endpoint.name, *network.aliases):
                 _discard(self._named, (network.network_id, name.lower()), endpoint.service_id)
             _discard(self._vips, (network.network_id, network.vip), endpoint.service_id)
+            _discard(self._hostnames, (network.network_id, endpoint.first_hostname), endpoint.service_id)
 
     def named(self, network_id: str, name: str) -> Sequence[str]:
         """Return the sorted IDs of the services with this name or alias on a network."""
         return sorted(self._named.get((network_id, name), ()))
+
+    def with_first_hostname(self, network_id: str, hostname: str) -> Sequence[str]:
+        """Return the sorted IDs of the services on a network whose slot 1 has this hostname."""
+        return sorted(self._hostnames.get((network_id, hostname), ()))
 
     def vip_owner(self, network_id: str, address: str) -> str:
         """Return the ID of the service that owns a VIP (the lowest if several do), or "" if none does."""

@@ -288,6 +288,22 @@ async def test_neighbors_include_task_hostnames() -> None:
             assert plane.neighbours["u"].hostname == "pg"
 
 
+@pytest.mark.parametrize(
+    ("hostname", "expected"),
+    [
+        ("", ""),
+        ("db", "db"),
+        ("PG-{{.Task.Slot}}", "pg-1"),
+        ("{{.Service.Name}}-{{.Task.Slot}}", "shop_pg-1"),
+        ("pg-{{.Node.Hostname}}", ""),
+        ("pg-{{.Task.ID}}", ""),
+    ],
+)
+def test_service_endpoint_includes_the_hostname_of_slot_1(hostname: str, expected: str) -> None:
+    spec = ServiceSpec(name="shop_pg", task=TaskSpec(container=ContainerSpec(hostname=hostname)))
+    assert service_endpoint(Service(id="s", spec=spec)).first_hostname == expected
+
+
 def test_service_endpoint_includes_its_networks() -> None:
     joined = (
         NetworkAttachment(target="a", aliases=("www",)),

@@ -177,3 +177,15 @@ def test_a_short_name_matches_the_service_of_the_same_stack(name: str) -> None:
         found = match_name(name, subjects, "b", NETWORKS, stack)
         assert found is not None
         assert [subject.name for subject, _ in found.subjects] == expected
+
+
+def test_hostname_of_a_missing_member_does_not_match_another_stack() -> None:
+    other = DB._replace(first_hostname="db-main")
+    own = other._replace(name="staging_db", stack="staging", members=())
+    origin = DnsQueryOrigin("task staging_web.1", "a", frozenset("b"), stack="staging")
+    swarm = DnsClusterView((other, own), NETWORKS, frozenset())
+    assert match_name("db-main", (other,), "b", NETWORKS, "staging") is not None
+    assert explain_response("db-main", DnsLookupResponse("NXDOMAIN"), origin, swarm).lines == (
+        "The stack staging uses that hostname itself, but has no task with it now. "
+        "It does not resolve to the service st_db instead.",
+    )

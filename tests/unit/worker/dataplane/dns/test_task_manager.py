@@ -14,7 +14,7 @@ import dnslib
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.endpoints import EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.dns.forwarder import Forwarder, ForwardTimeouts
 from swarmpy.worker.dataplane.dns.resolvers import HostDnsServers
 from swarmpy.worker.dataplane.dns.task_manager import CHECK_INTERVAL_S, TaskDnsManager
@@ -171,6 +171,32 @@ async def test_stacks_on_one_network_resolve_their_own_short_names(tmp_path: Pat
                 assert await ask(clients[stack], name) == [f"10.1.1.{n}"]
         assert await ask(clients["shop"], "db.blog") == ["10.1.0.4"]
         assert await ask(clients["shop"], "any") == await ask(outsider, "db") == ["10.1.0.3", "10.1.0.4"]
+
+
+async def test_hostname_of_a_missing_member_does_not_resolve_to_another_stack(tmp_path: Path) -> None:
+    def service(stack: str, name: str) -> ServiceEndpoint:
+        endpoint = service_on_networks(f"{stack}_{name}", {"net1": ""}, stack=stack)
+        return replace(endpoint, first_hostname=f"{name}-1")
+
+    update = EndpointsUpdate(
+        revision=2,
+        services=(service("staging", "pg"), service("shop", "pg"), service("shop", "mq")),
+        backends=(task("p", "id-shop_pg", slot=2), task("m", "id-shop_mq", slot=2)),
+        neighbours=(
+            replace(neighbour("p", "shop_pg", "10.1.1.3"), hostname="pg-2"),
+            replace(neighbour("m", "shop_mq", "10.1.1.4"), hostname="mq-2"),
+        ),
+    )
+    async with running(tmp_path) as it:
+        it.apply(update)
+        staging = replace(it.namespace("in-staging", networks=("net1",)), stack="staging")
+        outsider = it.namespace("t1")
+        await it.serve(staging, outsider)
+        assert await ask(staging, "pg-2.swarm") == ["NXDOMAIN"]
+        assert await ask(staging, "mq-2.swarm") == ["10.1.1.4"]
+        assert await ask(outsider, "pg-2.swarm") == ["10.1.1.3"]
+        it.apply(EndpointsUpdate(revision=3, removed_services=("id-staging_pg",)))
+        assert await ask(staging, "pg-2.swarm") == ["10.1.1.3"]
 
 
 async def test_client_is_identified_by_its_socket(tmp_path: Path) -> None:
