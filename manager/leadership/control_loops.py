@@ -26,6 +26,8 @@ FIRST_RESTART_DELAY_S: Final = 1.0
 MAX_RESTART_DELAY_S: Final = 30.0
 RECOVERY_S: Final = 360.0
 """How long a loop must run before its failure is over. The release analysis can take five minutes to reach a bug."""
+MAX_UNREPORTED_RETRIES: Final = 10
+"""How many failed writes in a row are put down to a leadership transfer, which rejects writes and may be aborted."""
 
 
 class ControlLoop(Protocol):
@@ -141,9 +143,15 @@ class AuxiliaryLoops:
                 self._failures.pop(loop, None)
 
     async def _keep_running(self, loop: AuxiliaryLoop) -> None:
+        retries = 0
         while True:
+            started_s = self._clock.monotonic()
             error = await self._run_until_failure(loop)
             _log_failure(loop.label, error)
+            retries = 1 if self._clock.monotonic() - started_s > MAX_RESTART_DELAY_S else retries + 1
+            if retries <= MAX_UNREPORTED_RETRIES and all(map(_is_leadership_error, leaf_exceptions(error))):
+                await self._clock.sleep(FIRST_RESTART_DELAY_S)
+                continue
             before = self._failures.get(loop)
             since, count = (self._clock.now(), 0) if before is None else (before.since, before.count)
             self._failures[loop] = LoopFailure(self._node_id, since, count + 1, _describe(error))
@@ -199,4 +207,8 @@ def _is_write_failure(error: BaseException) -> bool:
         return False
     # An oversized transaction has the same code but is not retryable: that is a bug in the loop.
     is_full = error.code is Code.RESOURCE_EXHAUSTED and error.retryable
-    return is_full or error.code in (Code.NOT_LEADER, Code.UNAVAILABLE)
+    return is_full or _is_leadership_error(error)
+
+
+def _is_leadership_error(error: BaseException) -> bool:
+    return isinstance(error, SwarmError) and error.code in (Code.NOT_LEADER, Code.UNAVAILABLE)

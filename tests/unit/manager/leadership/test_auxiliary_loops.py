@@ -110,6 +110,25 @@ async def test_a_loop_that_fails_while_leadership_is_lost_is_not_restarted():
     assert (running.cancelled(), loop.starts) == (True, [1000])
 
 
+@pytest.mark.parametrize("code", [Code.NOT_LEADER, Code.UNAVAILABLE])
+async def test_writes_that_fail_during_leadership_transfers_are_no_issue(code):
+    clock, failures = FakeClock(), {}
+    loop = Flaky(clock, ExceptionGroup("", [SwarmError(code, "transferring leadership")]), after_s=60)
+    async with run_control_loops(supervised(clock, failures, {STATS: loop})):
+        await clock.advance(1000)
+        assert (len(loop.starts), failures) == (17, {STATS: None})
+
+
+async def test_writes_that_keep_failing_are_an_issue():
+    clock, failures = FakeClock(), {}
+    loop = Flaky(clock, SwarmError(Code.UNAVAILABLE, "try again"))
+    async with run_control_loops(supervised(clock, failures, {STATS: loop})):
+        await clock.advance(9)
+        assert failures == {STATS: None}
+        await clock.advance(1)
+        assert failures[STATS].error == '"try again"'
+
+
 async def test_a_full_disk_is_quoted_and_logged_without_a_traceback():
     clock, failures = FakeClock(), {}
     loop = Flaky(clock, ExceptionGroup("", [SwarmError(Code.RESOURCE_EXHAUSTED, "disk full", retryable=True)]))
