@@ -16,7 +16,7 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list, show_objects, show_pretty
-from swarmpy.cli.output.sorting import natural_sort_key
+from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.configs_secrets import config_document, secret_document
 from swarmpy.docker_json.fragments import Document

@@ -17,7 +17,7 @@ from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list, show_objects
-from swarmpy.cli.output.sorting import natural_sort_key
+from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.filters import matches_labels, matches_name
 from swarmpy.docker_json.network import NetworkView, network_document, network_row, service_documents

@@ -16,7 +16,7 @@ from swarmpy.cli.node.pretty import format_node
 from swarmpy.cli.node.stats import stats
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list, show_objects, show_pretty
-from swarmpy.cli.output.sorting import natural_sort_key
+from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.node import node_document

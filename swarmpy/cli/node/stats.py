@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import click
 
 from swarmpy.cli.output.formats import format_option, show_list
-from swarmpy.cli.output.sorting import natural_sort_key
 from swarmpy.cli.output.stats import NODE_COLUMNS, node_row, unknown_node_notes
+from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:

@@ -1,13 +1,16 @@
-"""Tables in Docker's layout: columns at least 10 wide, 3 apart."""
+"""Tables in Docker's layout: columns at least 10 wide and 3 apart, and rows in natural order."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
-from typing import Final
+from typing import Any, Final
 
 MIN_WIDTH: Final = 10
 COLUMN_GAP: Final = 3
+
+_DIGITS: Final = re.compile(r"([0-9]+)")
 
 
 def render(rows: Sequence[Sequence[str]]) -> str:
@@ -28,3 +31,11 @@ def _pad_column(column: Sequence[str]) -> list[str]:
 def shorten(text: str, width: int) -> str:
     """Truncate `text` to at most `width` characters, ending with an ellipsis if it was cut."""
     return text if len(text) <= width else text[: width - 1] + "…"
+
+
+def natural_sort_key(name: str) -> tuple[Any, ...]:
+    """Return a sort key that compares runs of digits numerically: `web2` before `web10`."""
+    parts: list[Any] = _DIGITS.split(name)
+    for at in range(1, len(parts), 2):
+        parts[at] = (int(parts[at]), len(parts[at]))
+    return tuple(parts)

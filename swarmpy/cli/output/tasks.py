@@ -12,7 +12,6 @@ import click
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import is_table_format, list_options, show_list
 from swarmpy.cli.output.port_errors import port_errors_by_node
-from swarmpy.cli.output.sorting import natural_sort_key
 from swarmpy.cli.output.summaries import (
     capitalize_first,
     format_host_ports,
@@ -20,7 +19,7 @@ from swarmpy.cli.output.summaries import (
     image_or_command_header,
     task_status_reason,
 )
-from swarmpy.cli.output.table import shorten
+from swarmpy.cli.output.table import natural_sort_key, shorten
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.task import desired_state_name
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp

@@ -9,13 +9,13 @@ import click
 
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import is_default_table, list_options, show_list
-from swarmpy.cli.output.sorting import natural_sort_key
 from swarmpy.cli.output.summaries import (
     format_published_ports,
     format_replicas,
     image_or_command,
     image_or_command_header,
 )
+from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
 from swarmpy.ids import short_id

@@ -14,7 +14,7 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list
-from swarmpy.cli.output.sorting import natural_sort_key
+from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.cli.session import Session

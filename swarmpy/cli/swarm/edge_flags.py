@@ -1,4 +1,4 @@
-"""The flags of `swarm init` and `swarm update` for routes and their certificates."""
+"""The flags of `swarm init` and `swarm update` for access from outside: routes, certificates and the user port."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import msgspec
 
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
+from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.constraints import normalize_constraint
 from swarmpy.model.route import EdgeSpec
 from swarmpy.parsing.routes import normalize_network
@@ -36,6 +37,24 @@ EDGE_FLAGS: Final = (
         many=True,
     ),
 )
+USER_PORT_FLAGS: Final = (
+    Flag("user-port", "PORT", "TLS port on which managers serve users, usually 2376; 0 closes it (default: 0)"),
+    Flag(
+        "user-port-name",
+        "NAME",
+        "Other DNS name or IP address at which Docker's client reaches it; replaces the list, empty clears it",
+        many=True,
+    ),
+)
+
+
+def apply_user_port_flags(access: AccessSpec, flags: FlagValues) -> AccessSpec:
+    """Return `access` with the given flags applied."""
+    if (port := flags.number("user-port", lowest=0, highest=65_535)) is not None:
+        access = msgspec.structs.replace(access, port=port)
+    if names := flags.items("user-port-name"):
+        access = msgspec.structs.replace(access, names=tuple(name.lower() for name in names if name))
+    return access
 
 
 def apply_edge_flags(edge: EdgeSpec, flags: FlagValues) -> EdgeSpec:

@@ -25,11 +25,10 @@ from swarmpy.cli.node.hosts import (
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
-from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, apply_edge_flags
+from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, USER_PORT_FLAGS, apply_edge_flags, apply_user_port_flags
 from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
-from swarmpy.cli.swarm.user_port_flags import USER_PORT_FLAGS, apply_user_port_flags
 from swarmpy.errors import InvalidSpecError
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name

@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from yarl import URL
 
-from swarmpy.cli.output.sorting import natural_sort_key
+from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.client import Client
 from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.queries import CachedQueryResult
