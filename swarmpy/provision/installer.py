@@ -83,7 +83,7 @@ class Installer:
 
     def connect(self, host: SshHost) -> Client:
         """Return a client for the node on a host."""
-        connection = ContextConnection(RemoteContext(host.name, (host,)), self._environ, prompts=False)
+        connection = ContextConnection(RemoteContext(context_name(host), (host,)), self._environ, prompts=False)
         remote = RemoteSockets(connection, close_connection=True)
         return Client(remote.sockets, clock=self._clock, remote=remote)
 
@@ -272,6 +272,11 @@ class Installer:
             if self._clock.monotonic() > deadline_s:
                 raise SwarmError(Code.UNAVAILABLE, problem)
             await self._clock.sleep(POLL_INTERVAL_S)
+
+
+def context_name(host: SshHost) -> str:
+    """Return a valid context name for a host, whose own name may be an IPv6 address or too long."""
+    return host.name.replace(":", "-").strip("_-")[:64]
 
 
 async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]]) -> list[T | SwarmError]:

@@ -126,8 +126,9 @@ def context_for_first_host(session: Session, login: SshHost) -> RemoteContext:
         SwarmError: ALREADY_EXISTS if a context of that name is for other hosts.
     """
     from swarmpy.client.contexts import DEFAULT_CONTEXT, ContextStore, RemoteContext, parse_context
+    from swarmpy.provision.installer import context_name
 
-    name, store = session.context or login.name.replace(":", "-").strip("_-")[:64], ContextStore(session.environ)
+    name, store = session.context or context_name(login), ContextStore(session.environ)
     context = store.get(name) if name in store.names() else parse_context(name, f"ssh://{login}")
     if name == DEFAULT_CONTEXT or not isinstance(context, RemoteContext) or login not in context.hosts:
         message = f'context "{name}" is for other hosts: run `swarmpy --context NEW_NAME swarm init ...`'
