@@ -198,15 +198,17 @@ async def test_redirects_stay_below_a_stripped_prefix(rig):
 
 async def test_forwarded_headers_are_accepted_only_from_trusted_proxies(rig):
     claims = ("X-Forwarded-For: 10.1.2.3", "X-Forwarded-Proto: https", "X-Forwarded-Host: x", "Forwarded: for=x")
+    claims += ("X-Real-IP: 10.1.2.3", "X_Real_IP: 10.1.2.3", "X-Real_IP: 10.1.2.3", "X_Real-IP: 10.1.2.3")
     await rig.set_routes(plain())
     headers = (await seen_by_task(rig, HOST, "/", *claims))["headers"]
-    assert {k: v for k, v in headers.items() if "forw" in k} == {
+    assert {k: v for k, v in headers.items() if "forw" in k or "real" in k} == {
         "x-forwarded-for": LOCALHOST,
         "x-forwarded-proto": "http",
     }
     await rig.set_routes(SECURE, trusted_proxies=("127.0.0.0/8",))
     headers = (await seen_by_task(rig, HOST, "/", *claims))["headers"]
     assert (headers["x-forwarded-for"], headers["x-forwarded-proto"]) == (f"10.1.2.3, {LOCALHOST}", "https")
+    assert [name for name in headers if "real" in name] == ["x-real-ip"]
     headers = (await seen_by_task(rig, HOST, "/", "X-Forwarded-Proto: wss"))["headers"]
     assert headers["x-forwarded-proto"] == "https"
 
