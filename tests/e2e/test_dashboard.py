@@ -17,7 +17,7 @@ from scripts.cluster.dashboard import run_dashboard
 from swarmpy.client import ConfigSpec, ContainerSpec, Runtime, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import Availability
-from tests.support.browser import isolated_browser
+from tests.support.browser import isolated_browser, terminal_screen
 
 pytestmark = [
     pytest.mark.e2e,
@@ -188,8 +188,7 @@ async def test_terminal_survives_updates_and_ends_with_the_page(site, page):
     await site.client.converge(service.service)
     await page.goto(f"{site.url}/services/shell?tab=terminal")
     await page.get_by_role("link", name="shell.1", exact=True).click()
-    screen = page.frame_locator("iframe").locator(".xterm-rows")
-    await expect(screen).to_contain_text(re.compile(r"[$#]"))
+    screen = await terminal_screen(page)
     await page.keyboard.type("kept=$((6*7)); echo pid=$$.\n")
     await expect(screen).to_contain_text(re.compile(r"pid=\d+\."))
     pid = int(re.search(r"pid=(\d+)", await screen.inner_text())[1])

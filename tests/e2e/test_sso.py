@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import re
 import shlex
 import socket
 import subprocess
@@ -25,7 +24,7 @@ from swarmpy.dashboard.shared.commands import DEFAULT_USER
 from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.route import EdgeSpec
 from swarmpy.model.states import NodeRole
-from tests.support.browser import isolated_browser
+from tests.support.browser import isolated_browser, terminal_screen
 from tests.support.ports import free_port
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant, in_stack
@@ -177,7 +176,7 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
         (task,) = await team.swarm.running("shop_web", 1)
         pages.append(shell := await team.browser.new_page())
         await shell.goto(f"{SITE}/services/shop_web?tab=terminal&task={task.id}")
-        await expect(shell.frame_locator("iframe").locator(".xterm-rows")).to_contain_text(re.compile(r"[$#]"))
+        await terminal_screen(shell)
 
     admin = await team.browser.browser.new_page(ignore_https_errors=True)
     await admin.goto(f"{SITE}/audit")

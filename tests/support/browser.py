@@ -8,6 +8,7 @@ only way out is a SOCKS proxy in this process, which also keeps it off the inter
 from __future__ import annotations
 
 import asyncio
+import re
 import shlex
 import socket
 import tempfile
@@ -18,7 +19,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from playwright.async_api import BrowserContext
+from playwright.async_api import BrowserContext, Locator, Page, expect
+from playwright.async_api import TimeoutError as BrowserTimeoutError
 
 from scripts.cluster.dashboard import open_browser
 from swarmpy.worker.machine.namespace import open_in, pin, unpin
@@ -50,6 +52,21 @@ async def isolated_browser(
             open_browser(*options, program=program, trusts_any_certificate=trusts_any_certificate) as browser,
         ):
             yield browser
+
+
+async def terminal_screen(page: Page) -> Locator:
+    """Return the screen of the page's terminal, once it shows a prompt.
+
+    On a busy machine, Chromium's request for the frame fails about once in a hundred loads, without a console error.
+    The frame then stays empty, so the page is reloaded once. A terminal that appears without a prompt is not retried.
+    """
+    screen = page.frame_locator("iframe").locator(".xterm-rows")
+    try:
+        await screen.wait_for(state="attached")
+    except BrowserTimeoutError:
+        await page.reload()
+    await expect(screen).to_contain_text(re.compile(r"[$#]"))
+    return screen
 
 
 @contextmanager
