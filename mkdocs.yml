@@ -14,6 +14,7 @@ nav:
   - Operate:
       - Cluster:
           - install.md
+          - production.md
           - node.md
           - managers.md
           - recovery.md
