@@ -6,7 +6,7 @@ import asyncio
 import os
 import random
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -62,6 +62,7 @@ from swarmpy.manager.leadership.control_loops import AuxiliaryLoops, ControlLoop
 from swarmpy.manager.leadership.initial_state import ClusterInitializer
 from swarmpy.manager.leadership.loop_failure import LoopFailureHandler
 from swarmpy.manager.leadership.stall_detector import RaftStallDetector
+from swarmpy.manager.maintenance.loop import UpgradeRunner
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.directory import RaftPeerAddressSync
 from swarmpy.manager.membership.level_guard import FeatureLevelGuard
@@ -93,6 +94,8 @@ from swarmpy.security.identity import ReloadingIdentity
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
+
+    from swarmpy.client.upgrades import NodeReleases
 
 log = structlog.get_logger()
 
@@ -338,6 +341,9 @@ class Manager:
                 AuxiliaryLoop.CERTIFICATES: lambda: CertificateLoop(
                     store, clock, random_bytes, AcmeOrders(store, clock, random_bytes, dispatcher)
                 ),
+                AuxiliaryLoop.UPGRADES: lambda: UpgradeRunner(
+                    store, self._raft, clock, self._settings.state_dir, self._connect_to_node
+                ),
                 # The servers hold on to these, so they are reused, and reset themselves when they stop.
                 AuxiliaryLoop.STATS: lambda: self._stats,
                 AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,
@@ -346,6 +352,15 @@ class Manager:
                 AuxiliaryLoop.ALERT_DELIVERY: lambda: self._alert_delivery,
             }
         )
+
+    @asynccontextmanager
+    async def _connect_to_node(self, node_id: str) -> AsyncIterator[NodeReleases]:
+        """Open the calls to a node. They go through this manager's own socket, and from there through tunnels."""
+        from swarmpy.client.client import Client  # only during an upgrade
+        from swarmpy.client.paths import sockets
+
+        async with Client(sockets(self._settings.state_dir)) as client:
+            yield client.on_node(node_id).releases
 
     def _supervise(self, loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]) -> AuxiliaryLoops:
         return AuxiliaryLoops(loops, self._loop_failures, self._settings.identity.node_id, self._clock)

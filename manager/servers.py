@@ -27,6 +27,7 @@ from swarmpy.api.v1 import (
     sso_pb2_grpc,
     stats_pb2_grpc,
     tunnels_pb2_grpc,
+    upgrades_pb2_grpc,
 )
 from swarmpy.clock import Clock
 from swarmpy.daemon import access
@@ -57,6 +58,7 @@ from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
 from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
+from swarmpy.manager.api.upgrades import UpgradesServicer
 from swarmpy.manager.api.users import AccessServicer
 from swarmpy.manager.autoscaler.loop import Autoscaler
 from swarmpy.manager.ca.authority import CertificateAuthority
@@ -234,6 +236,7 @@ class GrpcServers:
         sso_pb2_grpc.add_SsoServicer_to_server(SsoServicer(self.api_store, self.random_bytes, self.sso_logins), server)
         routes = RoutesServicer(self.api_store, self.clock, self.dispatcher)
         edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
+        upgrades_pb2_grpc.add_UpgradesServicer_to_server(UpgradesServicer(self.api_store, self.clock), server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self.health), server)
 
     @property

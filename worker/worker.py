@@ -16,11 +16,12 @@ from typing import Final
 import grpc.aio
 import structlog
 
-from swarmpy.api.v1 import node_pb2_grpc, task_access_pb2_grpc
+from swarmpy.api.v1 import node_pb2_grpc, task_access_pb2_grpc, upgrades_pb2_grpc
 from swarmpy.bootstrap.process import raise_open_files_limit
 from swarmpy.clock import Clock
 from swarmpy.daemon import access
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
+from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import Capability
@@ -37,6 +38,7 @@ from swarmpy.worker.membership.membership import Membership
 from swarmpy.worker.membership.restart_notice import announce_restart
 from swarmpy.worker.runtime import TaskRuntime
 from swarmpy.worker.session.role import ManagerRejoinWatcher
+from swarmpy.worker.upgrade.servicer import NodeReleasesServicer
 
 log = structlog.get_logger()
 
@@ -169,6 +171,8 @@ class Worker:
         )
         self._serve_containers(server)
         self._serve_task_access(server)
+        releases = NodeReleasesServicer(self._node_env.state_dir, find_installation(sys.executable), self._clock)
+        upgrades_pb2_grpc.add_NodeReleasesServicer_to_server(releases, server)
         if read_node_file(self._node_env.state_dir).cluster_reads:
             from swarmpy.worker.session.cluster_reads import ClusterReadProxy
 

@@ -12,17 +12,18 @@ from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
 from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, UPGRADES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.release_progress import awaited_action, awaits_hook
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeStep
 
 DISK_WARNING: Final = 0.85
 DISK_CRITICAL: Final = 0.95
@@ -88,6 +89,7 @@ def find_issues(
         _record(findings, "node", node, _check_node(view, node, disk_usage.get(node.id), now))
         if silent_nodes and node.id in silent_nodes and node.id not in down:
             _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
+    _record_paused_upgrade(findings, view, view.get(UPGRADES, UPGRADE_ID))
     settings = edge_settings(view)
     has_edge = any(node.id not in down and serves_routes(node, settings) for node in view.all(NODES))
     if any(service.spec.routes for service in view.all(SERVICES)):
@@ -129,6 +131,18 @@ def _record(findings: DetectedIssues, kind: str, row: Node | Service, results: _
             condition=result.condition.value,
         )
         findings.issues.append(issue)
+
+
+def _record_paused_upgrade(findings: DetectedIssues, view: StoreView, upgrade: Upgrade | None) -> None:
+    if upgrade is None or not upgrade.is_paused:
+        return
+    summary = f"has paused the upgrade to {upgrade.release_version}"
+    for failed in upgrade.nodes_at(UpgradeStep.FAILED):
+        fix = "fix the node and run `swarmpy swarm upgrade --resume`, or run `swarmpy swarm upgrade --rollback`"
+        found = advice.IssueAdvice(failed.message, fix)
+        details = _IssueDetails(Condition.UPGRADE_PAUSED, Severity.WARNING, summary, found, upgrade.updated_at)
+        node = view.get(NODES, failed.node_id) or Node(failed.node_id, NodeSpec(name=failed.name))
+        _record(findings, "node", node, iter([details]))
 
 
 def _check_node(view: StoreView, node: Node, disk_usage: float | None, now: float) -> _Checks:

@@ -22,10 +22,17 @@ from swarmpy.manager.access.stacks import owning_stack
 from swarmpy.manager.api.event_buffer import EventBuffer
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS, UPGRADES
 from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.model.access import Role
-from swarmpy.model.detailed_events import gap_event, node_events, service_events, task_action, task_event
+from swarmpy.model.detailed_events import (
+    gap_event,
+    node_events,
+    service_events,
+    task_action,
+    task_event,
+    upgrade_events,
+)
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.object_events import object_event
 
@@ -64,7 +71,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         while True:
             # Replayed log entries are skipped: a removal has no timestamp, so it would be dated to the replay.
             await self._catch_up()
-            with self._store.watch(CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS) as watch:
+            with self._store.watch(CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS, UPGRADES) as watch:
                 self._watch, self._recording_since = watch, self._clock.now()
                 try:
                     while self._watch is not None:
@@ -91,7 +98,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         since, gaps = request.revision or self._store.revision, list[NodeEvent]()
         while True:
             try:
-                with self._store.watch(NODES, SERVICES, TASKS, since=since) as watch:
+                with self._store.watch(NODES, SERVICES, TASKS, UPGRADES, since=since) as watch:
                     yield pb.ListEventsResponse(events=_to_proto(gaps), revision=since)
                     while True:
                         commit = await watch.next()
@@ -135,14 +142,16 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                 buffer.add(next(self._numbers), event.attributes["service.id"], event, self._stack_of(change))
             return
         before, after = change.before, change.after
-        if changed := object_event(after or before, before, self._time_of(change), removed=after is None):
+        if change.table is not UPGRADES and (
+            changed := object_event(after or before, before, self._time_of(change), removed=after is None)
+        ):
             self._objects.add(next(self._numbers), change.id, changed, self._stack_of(change))
         for event in self._detailed_events(change):
             self._transitions.add(next(self._numbers), change.id, event, self._stack_of(change))
 
     def _stack_of(self, change: RowChange[Any]) -> str | None:
-        """Return the changed object's stack, or None for a node. A task of an unknown service is in no stack."""
-        if change.table is NODES:
+        """Return the changed object's stack, or None if all may see it. A task of an unknown service is in none."""
+        if change.table in (NODES, UPGRADES):
             return None
         return owning_stack(self._store.view(), change.table, change.after or change.before) or ""
 
@@ -152,6 +161,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
 
     def _detailed_events(self, change: RowChange[Any]) -> Iterable[NodeEvent]:
         before, after = change.before, change.after
+        if change.table is UPGRADES and after is not None:
+            return upgrade_events(before, after, self._time_of(change))
         if before is None or after is None:
             return ()
         if change.table is NODES:

@@ -15,9 +15,10 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.failed_loops import LoopFailures
 from swarmpy.manager.raft.types import PeerStatus, RaftRole, RaftStatus
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import find_cluster
 from swarmpy.model.node import Node
+from swarmpy.model.upgrade import UPGRADE_ID
 
 log = structlog.get_logger()
 
@@ -84,6 +85,8 @@ class RaftStatusReporter:
             failing_loops=", ".join(sorted(loop.label for loop, failure in self._loop_failures.items() if failure)),
             feature_level=cluster.feature_level if (cluster := find_cluster(self._store.view())) else 0,
         )
+        if (upgrade := self._store.view().get(UPGRADES, UPGRADE_ID)) is not None and not upgrade.has_ended:
+            response.upgrade = upgrade.summary
         if status.role is RaftRole.LEADER:
             response.members.extend(_peer_to_proto(peer, status, nodes) for peer in status.peers)
         elif not await self._add_members_from_leader(response):

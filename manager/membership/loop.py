@@ -26,11 +26,12 @@ from swarmpy.manager.membership.plan import (
 )
 from swarmpy.manager.raft.types import MemberChange, MemberChangeKind, MembershipChangeEntry
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES
+from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import find_cluster, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.node import Node, with_spec
+from swarmpy.model.upgrade import UPGRADE_ID
 
 log = structlog.get_logger()
 
@@ -75,7 +76,7 @@ class MembershipReconciler:
         for node in dead:
             log.warning("dead_manager_demoted", node=node.id)
         rows = dead or sync_manager_statuses(nodes, status)
-        level = next_feature_level(cluster, nodes, status)
+        level = next_feature_level(cluster, nodes, status, view.get(UPGRADES, UPGRADE_ID))
         if rows or level is not None:
             return await self._write(rows, level, self._clock.now())
         return await self._apply_step(next_step(nodes, status))

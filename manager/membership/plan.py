@@ -13,6 +13,7 @@ from swarmpy.manager.raft.types import RaftStatus, ReplicationMode
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import Node
 from swarmpy.model.states import NodeRole
+from swarmpy.model.upgrade import Upgrade
 
 MAX_LEARNER_LAG: Final = 100
 """A learner at most this far behind is promoted; it catches up before the promotion is committed."""
@@ -146,8 +147,12 @@ def dead_managers(
     return []
 
 
-def next_feature_level(cluster: Cluster, nodes: Iterable[Node], status: RaftStatus) -> int | None:
-    """Return the feature level that all members have reached, if it is above the cluster's."""
+def next_feature_level(
+    cluster: Cluster, nodes: Iterable[Node], status: RaftStatus, upgrade: Upgrade | None = None
+) -> int | None:
+    """Return the feature level that all members have reached, if it is above the cluster's and may be raised."""
+    if upgrade is not None and not upgrade.state.is_final:
+        return None  # a rollback needs the previous release to read everything that is stored
     levels = {node.manager.raft_id: node.manager.feature_level for node in nodes if node.manager is not None}
     members = member_ids_of(status.conf)
     if not members or not members <= levels.keys():

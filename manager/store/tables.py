@@ -30,6 +30,7 @@ from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.sso import Issuer
 from swarmpy.model.task import Task
+from swarmpy.model.upgrade import Upgrade
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
 
 
@@ -243,3 +244,4 @@ AUDIT_RECORDS: Final[Table[AuditRecord]] = Table(
 AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(
     23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN, features.USERS
 )
+UPGRADES: Final[Table[Upgrade]] = Table(24, "upgrades", "upgrade", Upgrade, Scope.PUBLIC, features.UPGRADES)

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from swarmpy.client.sso import Sso
     from swarmpy.client.stats import Stats
     from swarmpy.client.tasks import Tasks
+    from swarmpy.client.upgrades import Upgrades
     from swarmpy.client.users import Users, UserTokens
     from swarmpy.client.volumes import Volumes
     from swarmpy.model.event import NodeEvent
@@ -291,6 +292,14 @@ class Client:
         from swarmpy.client.alerts import Alerts
 
         return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call)
+
+    @cached_property
+    def upgrades(self) -> Upgrades:
+        from swarmpy.api.v1 import upgrades_pb2
+        from swarmpy.client.upgrades import Upgrades
+
+        stub = self._transport.control(upgrades_pb2, "Upgrades")
+        return Upgrades(stub, self._call, lambda node_id: self.on_node(node_id).releases)
 
     @cached_property
     def users(self) -> Users:

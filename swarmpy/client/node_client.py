@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from swarmpy.client.images import Images
     from swarmpy.client.local_networks import LocalNetworks
     from swarmpy.client.task_access import TaskAccess
+    from swarmpy.client.upgrades import NodeReleases
     from swarmpy.client.volumes import Volumes
 
 MAX_REF_BYTES = 255
@@ -69,6 +70,13 @@ class NodeClient:
         from swarmpy.client.task_access import TaskAccess
 
         return TaskAccess(self._stub(task_access_pb2, "TaskAccess"), self._call)
+
+    @cached_property
+    def releases(self) -> NodeReleases:
+        from swarmpy.api.v1 import upgrades_pb2
+        from swarmpy.client.upgrades import NodeReleases
+
+        return NodeReleases(self._stub(upgrades_pb2, "NodeReleases"), self._call)
 
     def _stub(self, messages: ModuleType, service: str) -> Any:
         return _StubWithMetadata(self._transport.control(messages, service), self._metadata)

@@ -37,12 +37,15 @@ class DescriptorStore:
                 os.close(self._descriptors.pop(name))
         request.respond_ok()
 
-    def detach_all(self) -> dict[str, int]:
+    def detach_all(self, *, with_key: bool = False) -> dict[str, int]:
         """Remove and return the descriptors to hand over to the next supervisor.
 
-        The descriptor that holds a locked node's key is closed instead, so that the node must be unlocked again.
+        Unless `with_key` is set, the descriptor that holds a locked node's key is closed instead, so that the node must
+        be unlocked again.
         """
-        detached = {name: fd for name, fd in self._descriptors.items() if not name.startswith(_NODE_KEY_PREFIX)}
+        detached = {
+            name: fd for name, fd in self._descriptors.items() if with_key or not name.startswith(_NODE_KEY_PREFIX)
+        }
         for name in detached:
             del self._descriptors[name]
         self.close()

@@ -16,11 +16,10 @@ def main() -> int:
     from swarmpy.linux.json_lines import log_line
 
     try:
-        supervise(from_argv(sys.argv[1:]))
+        return supervise(from_argv(sys.argv[1:]))
     except StartupError as error:
         log_line(f"swarmpyd: {error}", "error")
         return 1
-    return 0
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import ctypes
+import importlib
 import json
 import os
 import sys
@@ -25,6 +26,8 @@ from swarmpy.errors import SwarmError
 
 OFF = "off"
 _PR_SET_CHILD_SUBREAPER = 36
+_SELF_TEST = "--self-test"
+_SELF_TEST_MODULES = ("daemon.supervisor", "worker.worker", "worker.dataplane.main", "manager.manager")
 
 
 def default_state_dir(environment: Mapping[str, str], *, root: bool) -> str:
@@ -105,6 +108,9 @@ def _build_parser(environment: Mapping[str, str]) -> argparse.ArgumentParser:
     )
     _add_access_options(parser)
     parser.add_argument("--processes", default="", help=argparse.SUPPRESS)
+    parser.add_argument(
+        _SELF_TEST, action="store_true", help="check node.toml, load the node's programs, print the version and exit"
+    )
     parser.add_argument("--version", action="version", version=f"swarmpyd {__version__}")
     return parser
 
@@ -191,6 +197,12 @@ def main() -> NoReturn:
     except (SwarmError, StartupError) as error:
         sys.stderr.write(f"swarmpyd: {error}\n")
         sys.exit(1)
+    if _SELF_TEST in sys.argv:  # earlier releases run this before they upgrade, and compare the output
+        for module in _SELF_TEST_MODULES:
+            importlib.import_module(f"swarmpy.{module}")
+        sys.stdout.write(f"swarmpyd {__version__}\n")
+        sys.exit(0)
+    settings.arguments = json.dumps(sys.argv[1:])
     libc = ctypes.CDLL(None, use_errno=True)
     # Survives exec. Tasks whose task host is killed then become children of the supervisor, which learns
     # their exit statuses.

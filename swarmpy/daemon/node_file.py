@@ -35,6 +35,9 @@
     [resources]                                  # what services may reserve here with --generic-resource
     gpu = 2                                      # or by name: ["GPU-1a", "GPU-2b"]
 
+    [upgrade]
+    managed = false                              # `swarm upgrade` skips this node
+
     [docker]
     cluster-reads = true                         # workers may read cluster state: see docs/docker-api.md
 
@@ -88,6 +91,7 @@ _SECTIONS: Final = (
     "docker",
     "resources",
     "images",
+    "upgrade",
 )
 _NETWORK_KEYS: Final = ("publish-driver", "publish-addresses", "address-pools", "data-path-port", "balancer-processes")
 _MAX_BALANCER_PROCESSES: Final = 64
@@ -140,6 +144,7 @@ class NodeConfigFile:
     cluster_reads: bool = False
     resources: Mapping[str, int | tuple[str, ...]] = field(default_factory=dict)
     image_gc: ImageGc = field(default_factory=ImageGc)
+    managed_upgrades: bool = True
 
 
 def read_node_file(state_dir: Path) -> NodeConfigFile:
@@ -255,7 +260,13 @@ def parse_node_file(text: str) -> NodeConfigFile:
         cluster_reads=_get_bool("docker", found.get("docker", {}), "cluster-reads"),
         resources=parse_resources(found.get("resources", {})),
         image_gc=_parse_image_gc(found.get("images", {})),
+        managed_upgrades=_parse_managed_upgrades(found.get("upgrade", {})),
     )
+
+
+def _parse_managed_upgrades(upgrade: Mapping[str, object]) -> bool:
+    _reject_unknown_keys("upgrade", upgrade, ("managed",))
+    return "managed" not in upgrade or _get_bool("upgrade", upgrade, "managed")
 
 
 def _parse_image_gc(images: Mapping[str, object]) -> ImageGc:

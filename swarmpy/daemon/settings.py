@@ -41,6 +41,7 @@ class Settings:
         api_sockets: the Engine API sockets in the format of `ApiSockets.open`; empty for none.
         allow_privileged, allow_devices: see `container_permissions`; devices are a JSON array of paths.
         group: the ID of the group with CLI access (see `access`); empty for none.
+        arguments: swarmpyd's own arguments as a JSON array, with which it starts another release.
     """
 
     __slots__ = (
@@ -48,6 +49,7 @@ class Settings:
         "allow_devices",
         "allow_privileged",
         "api_sockets",
+        "arguments",
         "containerd",
         "data_addr",
         "group",
@@ -75,6 +77,7 @@ class Settings:
         allow_devices: str = "",
         group: str = "",
         api_sockets: str = "",
+        arguments: str = "",
     ) -> None:
         self.state_dir = state_dir
         self.addr = addr
@@ -89,6 +92,7 @@ class Settings:
         self.allow_devices = allow_devices
         self.group = group
         self.api_sockets = api_sockets
+        self.arguments = arguments
 
     def to_argv(self) -> list[str]:
         """Return the settings as arguments that `from_argv` reads back."""
@@ -112,6 +116,7 @@ def from_argv(argv: Sequence[str]) -> Settings:
         allow_devices=values.get("allow-devices", ""),
         group=values.get("group", ""),
         api_sockets=values.get("api-sockets", ""),
+        arguments=values.get("arguments", ""),
     )
 
 

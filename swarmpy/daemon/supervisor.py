@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+import sys
 import time
 
 from swarmpy.daemon import access, container_permissions, containerd, haproxy, publish_drivers
@@ -13,6 +15,7 @@ from swarmpy.daemon.container_shutdown import ContainerShutdown
 from swarmpy.daemon.descriptor_store import DescriptorStore
 from swarmpy.daemon.handover import SOCKET as HANDOVER_SOCKET
 from swarmpy.daemon.handover import SocketHandoverSender, take_over
+from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_address import check_address, detect_address
 from swarmpy.daemon.notify import ReadinessNotifier, notify
 from swarmpy.daemon.orphans import OrphanedTaskExitLog
@@ -22,6 +25,7 @@ from swarmpy.daemon.settings import (
     CONTAINERD,
     DATAPLANE,
     HAPROXY,
+    ISOLATED_PYTHON,
     MANAGER,
     PROCESSES,
     TASKHOST,
@@ -30,10 +34,10 @@ from swarmpy.daemon.settings import (
     child_environment,
 )
 from swarmpy.daemon.sockets import BoundSocketRegistry
-from swarmpy.daemon.state import VERSION, StateDirectory, open_state
+from swarmpy.daemon.state import VERSION, StartupError, StateDirectory, open_state
 from swarmpy.daemon.stderr_forwarder import StderrForwarder, open_forwarder
 from swarmpy.daemon.task_shutdown import TASKHOST_SOCKET, TaskShutdown
-from swarmpy.linux import proc
+from swarmpy.linux import proc, syscalls
 from swarmpy.linux.epoll_loop import Loop
 from swarmpy.linux.json_lines import Connection, LineServer, is_listening, log_line
 from swarmpy.linux.json_request import Request, RequestError
@@ -49,10 +53,11 @@ SOCKET = "supervisor.sock"
 NODE_SOCKET = "node.sock"  # the worker's socket for CLI commands
 _PORT_PREFIX, _STORED_PREFIX = "port", "kept"  # name prefixes of handed-over sockets
 PERSISTENT_CHILDREN = (TASKHOST, CONTAINERD)  # keep running when the supervisor exits, like the tasks they host
+EX_TEMPFAIL = 75  # the exit status that asks systemd for a restart
 
 
-def supervise(settings: Settings) -> None:
-    """Run the node in `settings.state_dir` until it is told to stop.
+def supervise(settings: Settings) -> int:
+    """Run the node in `settings.state_dir` until it is told to stop, and return the exit status, or exec its successor.
 
     Raises:
         StartupError: the node cannot start; the message says why.
@@ -83,6 +88,12 @@ def supervise(settings: Settings) -> None:
         spawner.close()
     if handover:
         handover.hold()
+    if supervisor.successor:
+        try:
+            os.execv(supervisor.successor, [supervisor.successor, *json.loads(settings.arguments)])
+        except OSError as error:
+            raise StartupError(f"cannot run {supervisor.successor}: {error.strerror}") from error
+    return EX_TEMPFAIL if supervisor.is_restarting else 0
 
 
 def prepare_node(state: StateDirectory, settings: Settings) -> None:
@@ -116,7 +127,12 @@ def prepare_node(state: StateDirectory, settings: Settings) -> None:
 
 
 class Supervisor:
-    """The core of `swarmpyd`: child processes and the control socket. Call `start`, run the loop, then `close`."""
+    """The core of `swarmpyd`: child processes and the control socket. Call `start`, run the loop, then `close`.
+
+    Attributes:
+        is_restarting: it is stopping for an upgrade or for the way back from one, so another swarmpyd follows at once.
+        successor: the path of that swarmpyd, if this process is to exec it.
+    """
 
     def __init__(
         self,
@@ -135,6 +151,8 @@ class Supervisor:
         self._wall_clock = wall
         self._stop_tasks = stop_tasks
         self._stopping = False
+        self.is_restarting, self.successor = False, ""
+        self._installation = find_installation(sys.executable)
         self._left_running = set(PERSISTENT_CHILDREN)
         self._task_shutdown: TaskShutdown | None = None
         self._readiness = ReadinessNotifier()
@@ -241,7 +259,8 @@ class Supervisor:
             self._descriptors.close()
             return None
         detached = {f"{_PORT_PREFIX}/{name}": fd for name, fd in self._sockets.detach_all().items()}
-        detached |= {f"{_STORED_PREFIX}/{name}": fd for name, fd in self._descriptors.detach_all().items()}
+        stored = self._descriptors.detach_all(with_key=self.is_restarting)
+        detached |= {f"{_STORED_PREFIX}/{name}": fd for name, fd in stored.items()}
         data_plane = self._children[DATAPLANE]
         try:
             if detached:
@@ -290,6 +309,8 @@ class Supervisor:
                 self._reject_if_stopping()
                 self._restart(request.get_str("process"))
                 request.respond_ok()
+            case "switch" | "exit_for_restart":
+                self._stop_for_restart(request)
             case "shutdown":
                 tasks = request.get_bool("tasks", default=False)
                 request.respond_ok()
@@ -307,7 +328,33 @@ class Supervisor:
             "sockets": len(self._sockets) + len(self._descriptors),
             "processes": {name: child.report() for name, child in children.items()},
             "node": self._state.node,
+            "release": self._installation.running if self._installation else "",
+            "has_service_manager": "NOTIFY_SOCKET" in os.environ,
         }
+
+    def _stop_for_restart(self, request: Request) -> None:
+        """Stop without the tasks, to exec the release that a `switch` request names, or for systemd to restart."""
+        self._reject_if_stopping()
+        successor = self._begin_trial(request.get_str("release")) if request.op == "switch" else ""
+        request.respond_ok()
+        self._stop(tasks=False, is_restarting=True, successor=successor)
+
+    def _begin_trial(self, release: str) -> str:
+        """Start the watchdog for a trial of another release, and return the path of that release's swarmpyd."""
+        if self._installation is None:
+            raise RequestError("failed", "this swarmpyd was not installed from a release archive")
+        command = [*ISOLATED_PYTHON, "-m", "swarmpy.daemon.watchdog", self._state.path, release]
+        pidfd = syscalls.pidfd_open(os.getpid())
+        try:
+            self._installation.begin_trial(release)
+            stdin = [(os.POSIX_SPAWN_DUP2, pidfd, 0)]
+            os.posix_spawn(command[0], command, child_environment(os.environ), file_actions=stdin, setsid=True)
+        except OSError as error:
+            raise RequestError("failed", f"cannot start a trial of release {release}: {error}") from error
+        finally:
+            os.close(pidfd)
+        log_line(f"swarmpyd: switching to release {release}", "info")
+        return self._installation.daemon_of(release)
 
     def _set_role(self, *, manager: bool) -> None:
         if manager != self._state.node["manager"]:
@@ -355,13 +402,15 @@ class Supervisor:
             if stat and stat.session == info.si_pid:
                 self._orphans.add(info.si_pid, stat.start_time, proc.wait_status(info), self._wall_clock())
 
-    def _stop(self, *, tasks: bool) -> None:
+    def _stop(self, *, tasks: bool, is_restarting: bool = False, successor: str = "") -> None:
         """Start the shutdown: stop the children that tasks can do without, then the tasks if `tasks` is set."""
+        self.is_restarting, self.successor = is_restarting, successor  # a later order to stop cancels a restart
         if self._stopping:
             return
         self._stopping = True
         self._stop_tasks = tasks
-        notify("STOPPING=1")
+        if not is_restarting:  # systemd would wait for this process to exit, and then kill its successor
+            notify("STOPPING=1")
         log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"), "info")
         self._api.release(for_good=tasks)
         if tasks:

@@ -12,6 +12,7 @@ from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
+from swarmpy.model.upgrade import Upgrade
 from swarmpy.reasons import Reason
 
 GAP_KIND: Final = "events"
@@ -68,6 +69,19 @@ def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:
             yield event("reachable" if after.manager.reachable else "unreachable")
         if after.manager.leader and not before.manager.leader:
             yield event("leader")
+
+
+def upgrade_events(before: Upgrade | None, after: Upgrade, at: float) -> Iterator[NodeEvent]:
+    """Yield an event for each node that has reached another step, and for the upgrade's own new state."""
+    is_new = before is None or before.has_ended
+    steps = {} if before is None or is_new else {node.node_id: node.step for node in before.nodes}
+    for node in after.nodes:
+        if steps.get(node.node_id, node.step) is not node.step:
+            attributes = {"name": node.name, "version": after.release_version}
+            yield _event("node", f"upgrade-{node.step}", node.node_id, at, attributes, node.message)
+    if before is None or is_new or (before.state, before.is_paused) != (after.state, after.is_paused):
+        action = "paused" if after.is_paused else after.state.replace(" ", "-")
+        yield _event("upgrade", action, after.id, at, {"name": after.release_version}, after.summary)
 
 
 def service_events(before: Service, after: Service, at: float) -> Iterator[NodeEvent]:

@@ -12,6 +12,8 @@ needs a higher level is rejected, with the advice to upgrade. Here three manager
     8, 8, 7    7         rejected by the upgraded ones, whichever leads
     8, 8, 8    8         stored; from now on, no manager can be downgraded
 
+During `swarm upgrade` the cluster's level is held until `--finalize`, so that a rollback stays possible.
+
 Workers do not count, since they store no rows, so each feature must also decide what an older worker does with it.
 A level that has been released never changes.
 """
@@ -133,6 +135,9 @@ CERTIFICATE_RENEWAL: Final = 8
 
 ROUTE_TAKEOVER: Final = 8
 """Minimum feature level for moving a route between the services of a stack in one transaction."""
+
+UPGRADES: Final = 8
+"""Minimum feature level for upgrades that the managers execute."""
 
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""

@@ -35,6 +35,7 @@ class Condition(enum.StrEnum):
     FIREWALL_BLOCKS_TASK_TRAFFIC = "firewall_blocks_task_traffic"
     CONTROL_LOOP_FAILED = "control_loop_failed"
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
+    UPGRADE_PAUSED = "upgrade_paused"
 
 
 class ClusterIssue(Model, frozen=True):

@@ -38,6 +38,7 @@ class Capability(enum.StrEnum):
     MACVLAN: macvlan networks, which earlier releases would treat as overlays.
     EDGE: serving routes, which needs HAProxy.
     ROUTE_OPTIONS: the route options of feature level 8, which earlier releases would ignore.
+    UPGRADE: the calls with which managers upgrade a node. The node may still decline them.
     """
 
     PROCESS = "process"
@@ -57,6 +58,7 @@ class Capability(enum.StrEnum):
     PRIVILEGED = "privileged"
     EDGE = "edge"
     ROUTE_OPTIONS = "route-options"
+    UPGRADE = "upgrade"
 
 
 class Platform(Model, frozen=True):

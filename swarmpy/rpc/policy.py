@@ -94,6 +94,7 @@ def _on_node(role: Role, action: str, audit: Audit = Audit.CALL) -> Policy:
 
 _CHANGE_NODE: Final = _on_node(Role.ADMIN, "use a node's containers, images, volumes or local networks")
 _VIEW_NODE: Final = replace(_CHANGE_NODE, audit=Audit.CHANGES)
+_UPGRADE_NODE: Final = _on_node(Role.ADMIN, "upgrade the cluster", Audit.FIRST_CALL)
 
 _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Control": {
@@ -148,6 +149,10 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "ListReceivers": Policy(Runs.LEADER_UNLESS_STALE, Role.ADMIN, "manage alerts"),
         "AddReceiver RemoveReceiver TestReceiver": Policy(Runs.LEADER, Role.ADMIN, "manage alerts"),
     },
+    "Upgrades": {
+        "GetUpgrade": Policy(Runs.READ, Role.VIEWER, "view the cluster"),
+        "StartUpgrade ControlUpgrade": Policy(Runs.LEADER, Role.ADMIN, "upgrade the cluster"),
+    },
     "Routes": {
         "ListRoutes": Policy(Runs.LEADER_UNLESS_STALE, Role.VIEWER, "view routes"),
         "GetInternalRoot": Policy(Runs.READ, Role.VIEWER, "view routes"),
@@ -176,6 +181,10 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Images": {"List Get": _VIEW_NODE, "Pull Push Tag Remove Prune Load Save Login Resolve Tags Search": _CHANGE_NODE},
     "Volumes": {"List Get": _VIEW_NODE, "Create Remove Prune": _CHANGE_NODE},
     "LocalNetworks": {"List Get": _VIEW_NODE, "Create Remove": _CHANGE_NODE},
+    "NodeReleases": {
+        "UploadArchive DiscardArchive": _UPGRADE_NODE,
+        "StageRelease SwitchRelease PruneReleases": replace(_UPGRADE_NODE, user_port=False),  # the leader calls these
+    },
     "LocalNode": {
         "Info": replace(_VIEW_NODE, user_port=False),  # the gateway responds to it itself
         "Init Join Leave StopTasks ForceNewCluster Unlock Restore": replace(_CHANGE_NODE, user_port=False),

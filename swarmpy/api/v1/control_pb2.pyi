@@ -2615,6 +2615,7 @@ class GetConsensusResponse(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     SNAPSHOT_PROBLEM_FIELD_NUMBER: _builtins.int
     FAILING_LOOPS_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     member_id: _builtins.int
     role: _builtins.str
@@ -2640,6 +2641,8 @@ class GetConsensusResponse(_message.Message):
     """why this manager's last snapshot failed; empty if it succeeded"""
     failing_loops: _builtins.str
     """the failing control loops of this manager and the leader, separated by commas"""
+    upgrade: _builtins.str
+    """a summary of the upgrade that has not ended, if there is one"""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConsensusMember]: ...
     def __init__(
@@ -2665,10 +2668,11 @@ class GetConsensusResponse(_message.Message):
         problem: _builtins.str = ...,
         snapshot_problem: _builtins.str = ...,
         failing_loops: _builtins.str = ...,
+        upgrade: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "failing_loops", b"failing_loops", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_addr", b"leader_addr", "leader_id", b"leader_id", "log_bytes", b"log_bytes", "log_full", b"log_full", "log_segments", b"log_segments", "member_id", b"member_id", "members", b"members", "node_id", b"node_id", "problem", b"problem", "role", b"role", "snapshot_bytes", b"snapshot_bytes", "snapshot_index", b"snapshot_index", "snapshot_problem", b"snapshot_problem", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "failing_loops", b"failing_loops", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_addr", b"leader_addr", "leader_id", b"leader_id", "log_bytes", b"log_bytes", "log_full", b"log_full", "log_segments", b"log_segments", "member_id", b"member_id", "members", b"members", "node_id", b"node_id", "problem", b"problem", "role", b"role", "snapshot_bytes", b"snapshot_bytes", "snapshot_index", b"snapshot_index", "snapshot_problem", b"snapshot_problem", "term", b"term", "upgrade", b"upgrade"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

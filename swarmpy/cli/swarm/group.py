@@ -29,6 +29,7 @@ from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, USER_PORT_FLAGS, apply_edge
 from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
+from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
@@ -254,7 +255,7 @@ def leave(session: Session, force: bool) -> None:
     session.echo("Node left the swarm.")
 
 
-for _command in (adopt, ca, snapshot, status, unlock, unlock_key):
+for _command in (adopt, ca, snapshot, status, unlock, unlock_key, upgrade):
     swarm.add_command(_command)
 
 

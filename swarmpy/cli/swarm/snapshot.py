@@ -41,6 +41,10 @@ def snapshot() -> None:
 @click.pass_obj
 def save(session: Session, file: Path) -> None:
     """Save a snapshot of the swarm's state to FILE, while the swarm keeps running."""
+    save_snapshot(session, file)
+
+
+def save_snapshot(session: Session, file: Path) -> None:
     from swarmpy.snapshot.writer import SnapshotFileWriter
 
     with SnapshotFileWriter(file) as writer:

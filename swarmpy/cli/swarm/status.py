@@ -69,6 +69,8 @@ def _summary_fields(found: Consensus) -> list[tuple[str, str]]:
         ("Snapshot", f"at entry {found.snapshot_index}" if found.snapshot_index else "none yet"),
         ("Feature level", str(found.feature_level)),
     ]
+    if found.upgrade:
+        lines.append(("Upgrade", found.upgrade))
     if found.log_full:
         lines.append(("Writes refused", found.log_full))
     if found.snapshot_problem:

@@ -19,11 +19,11 @@ def unlock(session: Session) -> None:
         raise precondition("This node is not part of a swarm", Reason.NOT_IN_SWARM)
     if node.state != "locked":
         raise precondition("swarm is not locked")
-    unlock_key = _read_key(session)
+    unlock_key = read_unlock_key(session)
     session.run(lambda client: client.node.unlock(unlock_key))
 
 
-def _read_key(session: Session) -> str:
+def read_unlock_key(session: Session) -> str:
     stream = session.stdin()
     if not stream.isatty():
         return stream.readline().strip()

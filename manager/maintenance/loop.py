@@ -1,0 +1,178 @@
+"""The leader's `upgrades` loop, which performs the actions that `plan.py` chooses."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.manager.maintenance import plan
+from swarmpy.manager.membership.group import RaftGroup
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import NODES, UPGRADES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.states import NodeState
+from swarmpy.model.upgrade import NOT_INSTALLED, UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeStep, upload_name
+
+if TYPE_CHECKING:
+    from swarmpy.client.upgrades import NodeReleases
+
+POLL_INTERVAL_S: Final = 0.5
+NODE_TIMEOUT_S: Final = 180.0
+"""How long one leader tries one step on a node. A node whose trial fails is back long before that."""
+MAX_PRUNING: Final = 32
+_log: Final = structlog.get_logger()
+
+_Step = Callable[[Upgrade, NodeUpgrade, Node, "NodeReleases"], Awaitable[NodeUpgrade | None]]
+"""Tries a step on a node once, and returns its outcome, or None to be called again."""
+
+
+class UpgradeRunner:
+    """Executes the stored upgrade, if there is one.
+
+    Args:
+        state_dir: this manager's, which has the uploaded archives.
+        connect: opens the calls to the node with an id.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        raft: RaftGroup,
+        clock: Clock,
+        state_dir: Path,
+        connect: Callable[[str], AbstractAsyncContextManager[NodeReleases]],
+    ) -> None:
+        self._store, self._raft, self._clock, self._state_dir, self._connect = store, raft, clock, state_dir, connect
+
+    async def run(self) -> None:
+        await keep_watching("upgrades", self._store, self._follow, UPGRADES)
+
+    async def _follow(self, watch: Watch) -> None:
+        while True:
+            watch.drain()
+            view = self._store.view()
+            upgrade = view.get(UPGRADES, UPGRADE_ID)
+            if upgrade is None or upgrade.has_ended:
+                await watch.next()
+                continue
+            match plan.next_action(upgrade, {node.id: node for node in view.all(NODES)}, self._raft.status()):
+                case None:
+                    await self._clock.sleep(POLL_INTERVAL_S)
+                case plan.Save(changed):
+                    await self._save(changed)
+                case plan.Stage(nodes):
+                    await self._run_on_nodes(upgrade, nodes, self._stage)
+                case plan.Switch(nodes):
+                    await self._run_on_nodes(upgrade, nodes, self._switch)
+                case plan.HandOver():
+                    await self._hand_over()
+                case plan.Prune(nodes):
+                    await self._prune(nodes)
+                    await self._save(replace(upgrade, has_ended=True))
+
+    async def _save(self, upgrade: Upgrade) -> None:
+        try:
+            await self._store.update(lambda tx: tx.update(UPGRADES, replace(upgrade, updated_at=self._clock.now())))
+        except SwarmError as error:
+            if error.code is not Code.OUT_OF_SEQUENCE:
+                raise
+            await self._clock.sleep(POLL_INTERVAL_S)  # an admin has changed the plan; wait until that is applied
+
+    async def _hand_over(self) -> None:
+        _log.info("leadership_transfer_started", reason="this manager is upgraded next")
+        try:
+            await self._raft.transfer()
+        except SwarmError as error:
+            _log.warning("leadership_transfer_failed", reason=error.message)
+        await self._clock.sleep(POLL_INTERVAL_S)
+
+    async def _run_on_nodes(self, upgrade: Upgrade, nodes: Sequence[NodeUpgrade], step: _Step) -> None:
+        async def run_and_record(before: NodeUpgrade) -> None:
+            after = await self._run_on_node(upgrade, before, step)
+            _log.info("node_upgrade_step", node=after.node_id, step=after.step.value, reason=after.message)
+
+            def record(tx: Transaction) -> None:
+                if (stored := tx.get(UPGRADES, UPGRADE_ID)) is not None:
+                    tx.update(UPGRADES, replace(plan.with_outcome(stored, before, after), updated_at=self._clock.now()))
+
+            await self._store.update(record)
+
+        async with asyncio.TaskGroup() as group:
+            for one in nodes:
+                group.create_task(run_and_record(one))
+
+    async def _run_on_node(self, upgrade: Upgrade, one: NodeUpgrade, step: _Step) -> NodeUpgrade:
+        """Repeat a step until it has an outcome. A node is unreachable for a while whenever it restarts."""
+        deadline_s, cause = self._clock.monotonic() + NODE_TIMEOUT_S, ""
+        async with self._connect(one.node_id) as releases:
+            while self._clock.monotonic() < deadline_s:
+                node = self._store.view().get(NODES, one.node_id)
+                if node is None or (node.state is NodeState.DOWN and one.step is UpgradeStep.PENDING):
+                    return replace(one, step=UpgradeStep.SKIPPED, message=plan.absence(node))
+                try:
+                    if outcome := await step(upgrade, one, node, releases):
+                        return outcome
+                    cause = "it responds, but is not ready"
+                except SwarmError as error:
+                    cause = error.message.removeprefix(f"node {node.name}: ")  # the plan names the node
+                    if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED):
+                        return replace(one, step=UpgradeStep.FAILED, message=cause)
+                await self._clock.sleep(POLL_INTERVAL_S)
+        message = f"it did not complete the step within {NODE_TIMEOUT_S:g} s ({cause})"
+        return replace(one, step=UpgradeStep.FAILED, message=message)
+
+    async def _stage(self, upgrade: Upgrade, one: NodeUpgrade, node: Node, releases: NodeReleases) -> NodeUpgrade:
+        archive, mismatch = upgrade.archive_for(node), upgrade.mismatch(node)
+        if archive is None or mismatch:  # it was down or had not joined when the upgrade was checked
+            return replace(one, step=UpgradeStep.SKIPPED, message=mismatch)
+        if Capability.UPGRADE not in node.description.capabilities:
+            return replace(one, step=UpgradeStep.SKIPPED, message=NOT_INSTALLED)
+        try:
+            running, skip_reason = await releases.stage(archive)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+            path = self._state_dir / upload_name(archive.sha256)
+            if not path.exists():
+                raise precondition("the leader lacks the archive: run `swarmpy swarm upgrade ARCHIVE` again") from error
+            await releases.upload(path, archive.sha256)
+            running, skip_reason = await releases.stage(archive)
+        if skip_reason:
+            return replace(one, step=UpgradeStep.SKIPPED, message=skip_reason)
+        # After an attempt that timed out, the node may run the target already, and must still be confirmed.
+        step = UpgradeStep.UPGRADED if running == archive.release and not one.attempt else UpgradeStep.STAGED
+        return replace(one, step=step, target=archive.release, previous=one.previous or running)
+
+    async def _switch(self, _: Upgrade, one: NodeUpgrade, node: Node, releases: NodeReleases) -> NodeUpgrade | None:
+        is_rollback, raft = one.step is UpgradeStep.RESTORING, self._raft.status()
+        is_done = await releases.switch(
+            one.previous if is_rollback else one.target,
+            one.attempt,
+            may_restart=plan.may_restart(node, raft),
+            may_confirm=plan.may_confirm(node, raft),
+        )
+        return replace(one, step=UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED) if is_done else None
+
+    async def _prune(self, nodes: Sequence[NodeUpgrade]) -> None:
+        limit = asyncio.Semaphore(MAX_PRUNING)
+
+        async def prune(node_id: str) -> None:
+            try:
+                async with limit, self._connect(node_id) as releases:
+                    await releases.prune()
+            except SwarmError as error:  # the next upgrade tries again
+                _log.warning("releases_not_pruned", node=node_id, reason=error.message)
+
+        async with asyncio.TaskGroup() as group:
+            for one in nodes:
+                group.create_task(prune(one.node_id))

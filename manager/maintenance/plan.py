@@ -1,0 +1,186 @@
+"""Planning of an upgrade's next action, from its stored plan and the nodes. Pure.
+
+The plan has a step for each node. The leader asks `next_action`, acts, stores the outcome, and asks again:
+
+    pending --> staged --> switching --> upgraded --> restoring --> restored
+                                                      (only in a rollback)
+
+A node can leave this path as `skipped`, if it is down or is not ours to upgrade, or as `failed`, which pauses the plan.
+Here are managers m1 (the leader), m2 and m3, and workers w1 to w3:
+
+    Stage m1 m2 m3 w1 w2 w3    nothing has restarted yet, so a failure cancels the upgrade
+    Switch w1                  one worker tries the release before any manager does
+    Switch m2, Switch m3       one at a time, each only while the others have a quorum
+    HandOver                   m2 or m3 becomes the leader, and continues from the stored plan
+    Switch m1
+    Switch w2, Switch w3       a tenth of the workers at a time
+
+`switching` is stored before the node is told, and the node ignores a repeated order. A new leader that finds this step
+need not know how far its predecessor got: it repeats the order until the node reports either that it runs the release,
+or that it has returned to its old one. A rollback takes the same steps in the same order, toward each node's previous
+release.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+import msgspec
+
+from swarmpy.manager.membership.group import responsive_members
+from swarmpy.manager.raft.types import RaftStatus
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeState
+from swarmpy.model.upgrade import NodeUpgrade, Upgrade, UpgradeState, UpgradeStep
+
+MAX_STAGING: Final = 4
+"""How many nodes the leader sends an archive to at once."""
+WORKER_BATCHES: Final = 10
+
+
+@dataclass(frozen=True)
+class Save:
+    """Store this plan."""
+
+    upgrade: Upgrade
+
+
+@dataclass(frozen=True)
+class Stage:
+    """Have these nodes unpack and test the release."""
+
+    nodes: Sequence[NodeUpgrade]
+
+
+@dataclass(frozen=True)
+class Switch:
+    """Repeat the order to switch until each of these nodes has succeeded or failed."""
+
+    nodes: Sequence[NodeUpgrade]
+
+
+@dataclass(frozen=True)
+class HandOver:
+    """Transfer leadership, because this manager is about to restart."""
+
+
+@dataclass(frozen=True)
+class Prune:
+    """Have these nodes remove the files that they no longer need, and end the upgrade."""
+
+    nodes: Sequence[NodeUpgrade]
+
+
+Action: TypeAlias = Save | Stage | Switch | HandOver | Prune
+
+
+def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus) -> Action | None:
+    """Return the next action; None if the plan has to wait for an admin or for another manager.
+
+    Args:
+        nodes: the cluster's nodes, by id.
+        raft: the Raft status of this member, which must be the leader.
+    """
+    if upgrade.has_ended:
+        return None
+    if upgrade.state.is_final:
+        return Prune([one for one in upgrade.nodes if not absence(nodes.get(one.node_id))])
+    if switching := upgrade.nodes_at(UpgradeStep.SWITCHING, UpgradeStep.RESTORING):
+        is_next = any(_member_id(nodes.get(one.node_id)) == raft.member_id for one in switching)
+        return HandOver() if is_next and len(raft.conf.voters) > 1 else Switch(switching)
+    if upgrade.is_paused:
+        return None
+    if upgrade.state is UpgradeState.ROLLING_BACK:
+        steps = (UpgradeStep.PENDING, UpgradeStep.STAGED, UpgradeStep.UPGRADED)
+        return _plan_switch(upgrade, [one for one in upgrade.nodes_at(*steps) if one.attempt], nodes, raft)
+    if pending := upgrade.nodes_at(UpgradeStep.PENDING)[:MAX_STAGING]:
+        return _skip_absent(upgrade, pending, nodes) or Stage(pending)
+    if upgrade.state is UpgradeState.UPGRADING:
+        return _plan_switch(upgrade, upgrade.nodes_at(UpgradeStep.STAGED), nodes, raft)
+    return None
+
+
+def _plan_switch(
+    upgrade: Upgrade, waiting: Sequence[NodeUpgrade], nodes: Mapping[str, Node], raft: RaftStatus
+) -> Save | None:
+    """Choose the nodes to switch next, or complete the upgrade or rollback if none is waiting."""
+    is_rollback = upgrade.state is UpgradeState.ROLLING_BACK
+    if not waiting:
+        state = UpgradeState.ROLLED_BACK if is_rollback else UpgradeState.UPGRADED
+        return Save(msgspec.structs.replace(upgrade, state=state))
+    member_ids = {one.node_id: _member_id(nodes.get(one.node_id)) for one in upgrade.nodes}
+    workers = [one for one in waiting if not member_ids[one.node_id]]
+    managers = [one for one in waiting if member_ids[one.node_id]]
+    is_first = not any(
+        one.attempt for one in upgrade.nodes_at(UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED)
+    )
+    if workers and is_first:
+        batch = workers[:1]
+    elif managers:
+        # An unresponsive manager goes first: it may be down, or broken by the release that is being rolled back.
+        responsive = responsive_members(raft)
+        order = {key: (member in responsive, member == raft.member_id) for key, member in member_ids.items()}
+        batch = [min(managers, key=lambda one: order[one.node_id])]
+    else:
+        batch = workers[: math.ceil(sum(not member for member in member_ids.values()) / WORKER_BATCHES)]
+    if skip := _skip_absent(upgrade, batch, nodes):
+        return skip
+    if not all(may_restart(nodes[one.node_id], raft) for one in batch):
+        return None
+    step = UpgradeStep.RESTORING if is_rollback else UpgradeStep.SWITCHING
+    return Save(
+        with_nodes(upgrade, [msgspec.structs.replace(one, step=step, attempt=upgrade.version) for one in batch])
+    )
+
+
+def may_restart(node: Node, raft: RaftStatus) -> bool:
+    """Return whether the managers can do without a node for a moment.
+
+    One or two managers have no quorum without each other, so for them it is enough that the other one responds.
+    """
+    member_id = _member_id(node)
+    others = frozenset(raft.conf.voters) - {member_id}
+    responsive = others & responsive_members(raft)
+    return not member_id or responsive == others or len(responsive) > len(raft.conf.voters) // 2
+
+
+def may_confirm(node: Node, raft: RaftStatus) -> bool:
+    """Return whether a node's manager, if it has one, replicates the log."""
+    return node.manager is None or node.manager.raft_id in responsive_members(raft)
+
+
+def with_outcome(upgrade: Upgrade, before: NodeUpgrade, after: NodeUpgrade) -> Upgrade:
+    """Return the plan with the outcome of an action on one node. An admin may have changed the plan meanwhile."""
+    if before not in upgrade.nodes:
+        return upgrade
+    is_overtaken = upgrade.state is UpgradeState.ROLLING_BACK and before.step is not UpgradeStep.RESTORING
+    if is_overtaken and after.step in (UpgradeStep.FAILED, UpgradeStep.SKIPPED):
+        after = msgspec.structs.replace(after, step=UpgradeStep.PENDING, message="")  # it must not pause the rollback
+    if after.step is UpgradeStep.FAILED and not any(one.attempt for one in upgrade.nodes):
+        upgrade = msgspec.structs.replace(upgrade, state=UpgradeState.CANCELED)
+    return with_nodes(upgrade, [after])
+
+
+def with_nodes(upgrade: Upgrade, changed: Sequence[NodeUpgrade]) -> Upgrade:
+    by_id = {one.node_id: one for one in changed}
+    return msgspec.structs.replace(upgrade, nodes=tuple(by_id.get(one.node_id, one) for one in upgrade.nodes))
+
+
+def _skip_absent(upgrade: Upgrade, batch: Sequence[NodeUpgrade], nodes: Mapping[str, Node]) -> Save | None:
+    reasons = ((one, absence(nodes.get(one.node_id))) for one in batch)
+    skipped = [msgspec.structs.replace(one, step=UpgradeStep.SKIPPED, message=why) for one, why in reasons if why]
+    return Save(with_nodes(upgrade, skipped)) if skipped else None
+
+
+def absence(node: Node | None) -> str:
+    """Return why a node cannot take part now, or "" if it can."""
+    if node is None:
+        return "it was removed from the swarm"
+    return "it was down" if node.state is NodeState.DOWN else ""
+
+
+def _member_id(node: Node | None) -> int:
+    return 0 if node is None or node.manager is None else node.manager.raft_id

@@ -1,0 +1,99 @@
+"""The changes that admins can make to an upgrade, and the checks before each. Pure."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Sequence
+
+import msgspec
+
+from swarmpy.errors import invalid, precondition
+from swarmpy.manager.maintenance.plan import with_nodes
+from swarmpy.manager.store.tables import NODES, UPGRADES
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeState
+from swarmpy.model.upgrade import (
+    UPGRADE_ID,
+    NodeUpgrade,
+    Upgrade,
+    UpgradeAction,
+    UpgradeArchive,
+    UpgradeState,
+    UpgradeStep,
+    upload_name,
+)
+
+
+def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str) -> Upgrade:
+    """Return the plan of a new upgrade, or the resumed plan of the current one if it has the same archives.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT or FAILED_PRECONDITION.
+    """
+    require_feature_level(get_cluster(view), "upgrades", UPGRADES.level)
+    _check_archives(archives)
+    last = view.get(UPGRADES, UPGRADE_ID)
+    if last is not None and not last.has_ended:
+        if set(last.archives) == set(archives) and last.state in (UpgradeState.UPGRADING, UpgradeState.UPGRADED):
+            return control(view, UpgradeAction.RESUME)
+        raise precondition(
+            f"the upgrade to {last.release_version} has not ended ({last.state}): see `swarmpy swarm upgrade`, and "
+            "end it with --finalize or --rollback"
+        )
+    expected_key = get_cluster(view).unlock_key
+    if expected_key and not hmac.compare_digest(unlock_key.encode(), expected_key.encode()):
+        raise precondition(
+            "the managers are autolocked, and one that crashes during the upgrade will need the unlock key: "
+            "enter the key that `swarmpy swarm unlock-key` shows, and keep it at hand"
+        )
+    upgrade = Upgrade(
+        UPGRADE_ID, version=last.version if last else 0, release_version=archives[0].version, archives=tuple(archives)
+    )
+    if problems := [problem for node in view.all(NODES) if (problem := _node_problem(node, upgrade))]:
+        more = f"; and {len(problems) - 5} more nodes" if len(problems) > 5 else ""
+        raise precondition("; ".join(sorted(problems)[:5]) + more)
+    return _with_all_nodes(view, upgrade)
+
+
+def control(view: StoreView, action: UpgradeAction) -> Upgrade:
+    """Return the plan after an admin's request. Raises FAILED_PRECONDITION if its state does not allow that."""
+    upgrade = view.get(UPGRADES, UPGRADE_ID)
+    if upgrade is None or upgrade.state.is_final:
+        last = "" if upgrade is None else f" (the upgrade to {upgrade.release_version} was {upgrade.state})"
+        raise precondition(f"no upgrade is in progress{last}: start one with `swarmpy swarm upgrade ARCHIVE`")
+    if action is UpgradeAction.FINALIZE:
+        if upgrade.state is not UpgradeState.UPGRADED:
+            raise precondition(f"the upgrade is not complete ({upgrade.summary}): see `swarmpy swarm upgrade`")
+        return msgspec.structs.replace(upgrade, state=UpgradeState.FINALIZED)
+    is_rollback = action is UpgradeAction.ROLLBACK or upgrade.state is UpgradeState.ROLLING_BACK
+    if is_rollback:
+        return msgspec.structs.replace(_retried(upgrade), state=UpgradeState.ROLLING_BACK)
+    return msgspec.structs.replace(_with_all_nodes(view, _retried(upgrade)), state=UpgradeState.UPGRADING)
+
+
+def _check_archives(archives: Sequence[UpgradeArchive]) -> None:
+    for archive in archives:
+        upload_name(archive.sha256)
+    if len({one.version for one in archives}) != 1 or len({one.architecture for one in archives}) != len(archives):
+        raise invalid("an upgrade needs archives of one version, and only one for each architecture")
+
+
+def _node_problem(node: Node, upgrade: Upgrade) -> str:
+    if node.manager is not None and (node.state is NodeState.DOWN or not node.manager.reachable):
+        return (
+            f"manager {node.name} is unreachable, so restarting another could lose the quorum: start it, "
+            "run `swarmpy swarm unlock` on it if it is locked, or demote it"
+        )
+    return "" if node.state is NodeState.DOWN else upgrade.mismatch(node)
+
+
+def _retried(upgrade: Upgrade) -> Upgrade:
+    stopped = upgrade.nodes_at(UpgradeStep.FAILED, UpgradeStep.SKIPPED)
+    return with_nodes(upgrade, [msgspec.structs.replace(one, step=UpgradeStep.PENDING, message="") for one in stopped])
+
+
+def _with_all_nodes(view: StoreView, upgrade: Upgrade) -> Upgrade:
+    known = {one.node_id for one in upgrade.nodes}
+    joined = sorted((node.name, node.id) for node in view.all(NODES) if node.id not in known)
+    return msgspec.structs.replace(upgrade, nodes=(*upgrade.nodes, *(NodeUpgrade(key, name) for name, key in joined)))

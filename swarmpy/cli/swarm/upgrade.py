@@ -1,0 +1,142 @@
+"""`swarmpy swarm upgrade`: starts, follows and controls an upgrade, which the managers execute."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.output.formats import show_list
+from swarmpy.cli.session import Session
+from swarmpy.cli.swarm.snapshot import save_snapshot
+from swarmpy.cli.swarm.unlock import read_unlock_key
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.upgrade import NodeUpgrade, Upgrade, UpgradeAction, UpgradeArchive, UpgradeState, UpgradeStep
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+POLL_INTERVAL_S: Final = 0.5
+UNREACHABLE_TIMEOUT_S: Final = 180.0
+"""How long the command waits for its manager, which restarts too."""
+COLUMNS: Final = {"NODE": "Node", "STEP": "Step", "FROM": "From", "TO": "To", "MESSAGE": "Message"}
+EPILOG: Final = """\b
+Examples:
+  swarmpy swarm upgrade swarmpy-0.5.0-linux-x86_64.tar.gz
+  swarmpy swarm upgrade                      show the progress
+  swarmpy swarm upgrade --finalize
+"""
+_FILE: Final = click.Path(path_type=Path)
+
+
+@click.command(epilog=EPILOG)
+@click.argument("paths", nargs=-1, type=_FILE, metavar="[ARCHIVE]...")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of following the progress.")
+@click.option("--finalize", is_flag=True, help="Enable the new release's features, and give up the rollback.")
+@click.option("--resume", is_flag=True, help="Continue after a pause, and retry the nodes that were skipped.")
+@click.option("--rollback", is_flag=True, help="Return every node to its previous release.")
+@click.option(
+    "--snapshot", type=_FILE, metavar="FILE", help="Where to save the snapshot (default: before-VERSION.snapshot)."
+)
+@click.pass_obj
+def upgrade(session: Session, /, paths: tuple[Path, ...], detach: bool, snapshot: Path | None, **flags: bool) -> None:
+    """Upgrade all nodes to the release in ARCHIVE, without restarting tasks.
+
+    Pass one archive for each architecture. The managers run the upgrade, so it continues if this command is
+    interrupted. Without arguments, show the latest upgrade.
+    """
+    actions = [action for action in UpgradeAction if flags[action]]
+    if len(actions) + bool(paths) > 1:
+        raise usage_error("pass only one of ARCHIVE, --finalize, --resume and --rollback")
+    if snapshot and not paths:
+        raise usage_error("--snapshot needs an ARCHIVE")
+    if paths:
+        found = _start(session, paths, snapshot)
+    elif actions:
+        found = session.run(lambda client: client.upgrades.control(actions[0]))
+    else:
+        _show(session, session.run(lambda client: client.upgrades.get()))
+        return
+    if not detach:
+        found = session.run(lambda client: _follow(session, client, found))
+    _report(session, found)
+
+
+def _start(session: Session, paths: tuple[Path, ...], snapshot: Path | None) -> Upgrade:
+    from swarmpy.provision.archive import read_archive
+
+    archives = {
+        UpgradeArchive(one.manifest.version, one.manifest.architecture, one.sha256, one.needed_bytes): one.path
+        for one in map(read_archive, paths)
+    }
+    last = session.run(lambda client: client.upgrades.get())
+    is_new = last is None or last.has_ended
+    needs_key = is_new and session.run(lambda client: client.cluster.get()).cluster.spec.autolock
+    unlock_key = read_unlock_key(session) if needs_key else ""
+    session.run(lambda client: client.upgrades.check(archives, unlock_key=unlock_key))
+    if is_new:  # otherwise the snapshot from before the upgrade would be replaced
+        save_snapshot(session, snapshot or Path(f"before-{next(iter(archives)).version}.snapshot"))
+
+    async def work(client: Client) -> Upgrade:
+        managers = [node.id for node in await client.nodes.list() if node.manager and node.manager.reachable]
+        session.echo("Uploading to the managers.")
+        return await client.upgrades.start(archives, managers, unlock_key=unlock_key)
+
+    started = session.run(work)
+    session.echo(f"The managers are upgrading to {started.release_version}, and continue if you press Ctrl-C.")
+    return started
+
+
+async def _follow(session: Session, client: Client, found: Upgrade) -> Upgrade:
+    """Print each node's steps until the upgrade has ended or needs the user."""
+    import asyncio
+    import time
+
+    seen_at_s = time.monotonic()
+    while not (found.has_ended or _needs_user(found)):
+        await asyncio.sleep(POLL_INTERVAL_S)
+        try:
+            latest = await client.upgrades.get() or found
+        except SwarmError as error:
+            if error.code is Code.PERMISSION_DENIED or time.monotonic() > seen_at_s + UNREACHABLE_TIMEOUT_S:
+                raise
+            continue
+        seen_at_s, known = time.monotonic(), set(found.nodes)
+        for node in latest.nodes:
+            if node not in known:
+                session.echo(f"{node.name}: {node.step}")
+        found = latest
+    return found
+
+
+def _needs_user(found: Upgrade) -> bool:
+    return found.state is UpgradeState.UPGRADED or found.is_paused
+
+
+def _report(session: Session, found: Upgrade) -> None:
+    session.echo(f"Upgrade {found.summary}")
+    for node in found.nodes_at(UpgradeStep.SKIPPED):
+        session.warn(f"Warning: node {node.name} was skipped: {node.message}")
+    failures = "".join(f"node {node.name} failed: {node.message}\n" for node in found.nodes_at(UpgradeStep.FAILED))
+    if found.state is UpgradeState.CANCELED:
+        raise precondition(f"{failures}The upgrade was canceled before any node was switched.")
+    if found.is_paused:
+        raise precondition(f"{failures}The upgrade is paused: run `swarmpy swarm upgrade` with --resume or --rollback.")
+    if found.state is UpgradeState.UPGRADED:
+        if found.nodes_at(UpgradeStep.SKIPPED):
+            session.echo("To retry the skipped nodes, run `swarmpy swarm upgrade --resume`.")
+        session.echo("Check your services, then run `swarmpy swarm upgrade --finalize`. Until then, --rollback works.")
+
+
+def _show(session: Session, found: Upgrade | None) -> None:
+    if found is None:
+        session.echo("There has been no upgrade. Start one with `swarmpy swarm upgrade ARCHIVE`.")
+        return
+    session.echo(f"Upgrade {found.summary}\n")
+    show_list(session, COLUMNS, [_row(node) for node in found.nodes], format_="table", quiet=False)
+
+
+def _row(node: NodeUpgrade) -> dict[str, str]:
+    return {"Node": node.name, "Step": node.step, "From": node.previous, "To": node.target, "Message": node.message}

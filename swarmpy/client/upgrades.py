@@ -1,0 +1,119 @@
+"""Client calls for upgrades of the whole cluster, and for the releases that are installed on one node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.api.v1 import upgrades_pb2 as pb
+from swarmpy.client.call import Caller
+from swarmpy.errors import SwarmError, not_found
+from swarmpy.model.upgrade import Upgrade, UpgradeAction, UpgradeArchive
+from swarmpy.rpc.convert import fill, from_proto
+
+if TYPE_CHECKING:
+    from swarmpy.api.v1.upgrades_pb2_grpc import NodeReleasesAsyncStub, UpgradesAsyncStub  # only in the type stubs
+
+_CHUNK_BYTES: Final = 1024 * 1024
+_UPLOAD_TIMEOUT_S: Final = 1800.0
+_STAGE_TIMEOUT_S: Final = 300.0
+_PRUNE_TIMEOUT_S: Final = 60.0
+
+
+class NodeReleases:
+    """One node's part in an upgrade. These calls are for `Upgrades` and the leader, and are not a stable API."""
+
+    def __init__(self, stub: NodeReleasesAsyncStub, call: Caller) -> None:
+        self._stub = stub
+        self._call = call
+
+    async def upload(self, path: Path, sha256: str) -> None:
+        try:
+            file = await asyncio.to_thread(path.open, "rb")
+        except OSError as error:
+            raise not_found(f"cannot read {path}: {error.strerror}") from error
+
+        async def requests() -> AsyncIterator[pb.UploadArchiveRequest]:
+            yield pb.UploadArchiveRequest(sha256=sha256, size_bytes=os.fstat(file.fileno()).st_size)
+            while chunk := await asyncio.to_thread(file.read, _CHUNK_BYTES):
+                yield pb.UploadArchiveRequest(chunk=chunk)
+
+        with file:
+            await self._call.upload(self._stub.UploadArchive, requests(), _UPLOAD_TIMEOUT_S)
+
+    async def discard(self, sha256: str) -> None:
+        await self._call(self._stub.DiscardArchive, pb.DiscardArchiveRequest(sha256=sha256))
+
+    async def stage(self, archive: UpgradeArchive) -> tuple[str, str]:
+        """Return the name of the node's running release, and why it staged nothing, if so."""
+        request = pb.UpgradeArchive()
+        fill(request, archive)
+        response = await self._call(self._stub.StageRelease, request, _STAGE_TIMEOUT_S)
+        return response.running, response.skip_reason
+
+    async def switch(self, release: str, attempt: int, *, may_restart: bool, may_confirm: bool) -> bool:
+        """Return whether the node has completed its switch to a release."""
+        request = pb.SwitchReleaseRequest(
+            release=release, attempt=attempt, may_restart=may_restart, may_confirm=may_confirm
+        )
+        return (await self._call(self._stub.SwitchRelease, request)).is_done
+
+    async def prune(self) -> None:
+        await self._call(self._stub.PruneReleases, pb.PruneReleasesRequest(), _PRUNE_TIMEOUT_S)
+
+
+class Upgrades:
+    """Upgrades of all nodes, which the managers execute (`client.upgrades`). Only admins may change them."""
+
+    def __init__(self, stub: UpgradesAsyncStub, call: Caller, on_node: Callable[[str], NodeReleases]) -> None:
+        self._stub = stub
+        self._call = call
+        self._on_node = on_node
+
+    async def get(self, *, timeout_s: float | None = None) -> Upgrade | None:
+        """Return the latest upgrade, or None if there has been none."""
+        response = await self._call(self._stub.GetUpgrade, pb.GetUpgradeRequest(), timeout_s)
+        return from_proto(response.upgrade, Upgrade) if response.HasField("upgrade") else None
+
+    async def check(self, archives: Iterable[UpgradeArchive], *, unlock_key: str = "") -> None:
+        """Raise the error with which `start` would refuse these archives, if any."""
+        await self._call(self._stub.StartUpgrade, self._request(archives, unlock_key, dry_run=True))
+
+    async def start(
+        self, archives: Mapping[UpgradeArchive, Path], managers: Iterable[str], *, unlock_key: str = ""
+    ) -> Upgrade:
+        """Upload the archives and start the upgrade, or resume the one that has the same archives.
+
+        Args:
+            managers: the ids of all managers. Each gets the archives, so that any of them can lead the upgrade.
+            unlock_key: required if the managers are autolocked.
+        """
+        uploaded: list[tuple[NodeReleases, str]] = []
+        try:
+            for releases in map(self._on_node, managers):
+                for archive, path in archives.items():
+                    await releases.upload(path, archive.sha256)
+                    uploaded.append((releases, archive.sha256))
+            response = await self._call(self._stub.StartUpgrade, self._request(archives, unlock_key, dry_run=False))
+        except SwarmError:
+            with contextlib.suppress(SwarmError):  # the first error is the one to report
+                if (upgrade := await self.get()) is None or upgrade.has_ended:
+                    for releases, sha256 in uploaded:
+                        await releases.discard(sha256)
+            raise
+        return from_proto(response.upgrade, Upgrade)
+
+    async def control(self, action: UpgradeAction, *, timeout_s: float | None = None) -> Upgrade:
+        """Resume, roll back or finalize the current upgrade. Resuming also retries the nodes that were skipped."""
+        request = pb.ControlUpgradeRequest(request_id=self._call.request_id(), action=action)
+        return from_proto((await self._call(self._stub.ControlUpgrade, request, timeout_s)).upgrade, Upgrade)
+
+    def _request(self, archives: Iterable[UpgradeArchive], unlock_key: str, *, dry_run: bool) -> pb.StartUpgradeRequest:
+        request = pb.StartUpgradeRequest(request_id=self._call.request_id(), unlock_key=unlock_key, dry_run=dry_run)
+        for archive in archives:
+            fill(request.archives.add(), archive)
+        return request

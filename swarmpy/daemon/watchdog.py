@@ -1,0 +1,94 @@
+"""The watchdog of a trial (see `installation.py`): `python -m swarmpy.daemon.watchdog STATE_DIR RELEASE`.
+
+swarmpyd starts it just before it execs another release, so the way back does not depend on that release. Unless the
+managers confirm the trial in time, the watchdog makes swarmpyd exit with an error, and systemd starts `current` again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import signal
+import sys
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from swarmpy.daemon.client import SupervisorClient, socket_path
+from swarmpy.daemon.installation import FAILURE_RECORD, Installation, find_installation
+from swarmpy.errors import SwarmError
+from swarmpy.linux import syscalls
+from swarmpy.linux.json_lines import log_line
+
+TRIAL_TIMEOUT_S: Final = 45.0
+"""Less than the managers' grace period for a restart, so that the node can return before its tasks are replaced."""
+MAX_RESTARTS: Final = 3
+"""The restarts of one process that a trial allows. Replacing a process of the previous release counts as one."""
+STOP_TIMEOUT_S: Final = 25.0
+_POLL_INTERVAL_S: Final = 0.25
+_CALL_TIMEOUT_S: Final = 2.0
+
+
+def process_failure(processes: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return why one of the processes in a supervisor's status does not work, or "" if none has failed.
+
+    The status comes from another release, so a field may be missing. The timeout must still end such a trial.
+    """
+    for name, report in processes.items():
+        if report.get("state") == "failed" or report.get("restarts", 0) > MAX_RESTARTS:
+            return f"its {name} process failed ({report.get('error') or report.get('last_exit')})"
+    return ""
+
+
+class Watchdog:
+    """Watches the trial of `release` by the swarmpyd that `pidfd` refers to."""
+
+    def __init__(self, installation: Installation, state_dir: Path, release: str, pidfd: int) -> None:
+        self._installation, self._state_dir, self._release, self._pidfd = installation, state_dir, release, pidfd
+
+    def run(self, timeout_s: float) -> None:
+        """Return when the trial is confirmed, or has failed and swarmpyd has exited."""
+        failure = self._wait_for_failure(timeout_s)
+        if not failure or not self._installation.abort_trial():
+            return
+        with contextlib.suppress(OSError):  # on a full disk, the log still has the reason
+            (self._state_dir / "run" / FAILURE_RECORD).write_text(failure)
+        log_line(f"swarmpyd: returning from release {self._release} to {self._installation.current}: {failure}")
+        if not self._has_exited(0.0) and not (self._call("exit_for_restart") and self._has_exited(STOP_TIMEOUT_S)):
+            with contextlib.suppress(ProcessLookupError):
+                syscalls.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+
+    def _wait_for_failure(self, timeout_s: float) -> str:
+        deadline_s = time.monotonic() + timeout_s
+        while self._installation.trial == self._release:
+            if self._has_exited(_POLL_INTERVAL_S):
+                return "swarmpyd exited"
+            status = self._call("status")
+            if status.get("release") == self._release and (failure := process_failure(status.get("processes", {}))):
+                return failure
+            if time.monotonic() >= deadline_s:
+                return f"the managers did not find it ready within {timeout_s:g} s"
+        return ""
+
+    def _has_exited(self, timeout_s: float) -> bool:
+        return bool(select.select([self._pidfd], [], [], timeout_s)[0])
+
+    def _call(self, op: str) -> dict[str, Any]:
+        """Return the supervisor's response, which is empty if it is not listening yet, or hangs."""
+        try:
+            with SupervisorClient(socket_path(self._state_dir), timeout_s=_CALL_TIMEOUT_S) as client:
+                return client.call(op)
+        except SwarmError:
+            return {}
+
+
+def main() -> None:
+    """Watch the swarmpyd whose pidfd is this process's standard input."""
+    installation = find_installation(sys.executable)
+    assert installation is not None, "only an installed release starts a trial"
+    Watchdog(installation, Path(sys.argv[1]), sys.argv[2], sys.stdin.fileno()).run(TRIAL_TIMEOUT_S)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,144 @@
+"""The stored plan of an upgrade. `manager/maintenance/plan.py` explains how it is executed."""
+
+import enum
+import re
+from typing import Final
+
+from swarmpy.errors import invalid
+from swarmpy.model.base import Model
+from swarmpy.model.node import Node
+
+UPGRADE_ID: Final = "upgrade"
+"""The id of the only row, which describes the latest upgrade."""
+UPLOADS: Final = "upgrade"
+"""The directory in a node's state directory that has the files of an upgrade."""
+NOT_INSTALLED: Final = (
+    'it was not installed from a release archive: follow "From pip to the archive" in docs/upgrading.md, or upgrade '
+    "it with pip"
+)
+
+
+def upload_name(sha256: str) -> str:
+    """Return the path of an uploaded archive in the state directory. Raises INVALID_ARGUMENT for a malformed digest."""
+    if not re.fullmatch("[0-9a-f]{64}", sha256):
+        raise invalid("the digest of an archive must be 64 hexadecimal digits")
+    return f"{UPLOADS}/{sha256}.tar.gz"
+
+
+def version_key(version: str) -> tuple[int, ...]:
+    """Return a key that orders versions by their numbers."""
+    return tuple(map(int, re.findall(r"[0-9]+", version)))
+
+
+class UpgradeState(enum.StrEnum):
+    """The state of an upgrade. CANCELED means that a node could not stage the release, so none was switched."""
+
+    UPGRADING = "upgrading"
+    UPGRADED = "upgraded"
+    ROLLING_BACK = "rolling back"
+    FINALIZED = "finalized"
+    ROLLED_BACK = "rolled back"
+    CANCELED = "canceled"
+
+    @property
+    def is_final(self) -> bool:
+        return self in (UpgradeState.FINALIZED, UpgradeState.ROLLED_BACK, UpgradeState.CANCELED)
+
+
+class UpgradeStep(enum.StrEnum):
+    """A node's progress. RESTORING and RESTORED are SWITCHING and UPGRADED in a rollback."""
+
+    PENDING = "pending"
+    STAGED = "staged"
+    SWITCHING = "switching"
+    UPGRADED = "upgraded"
+    RESTORING = "restoring"
+    RESTORED = "restored"
+    SKIPPED = "skipped"
+    FAILED = "failed"
+
+
+class UpgradeAction(enum.StrEnum):
+    """A request to an upgrade that has started."""
+
+    RESUME = "resume"
+    ROLLBACK = "rollback"
+    FINALIZE = "finalize"
+
+
+class UpgradeArchive(Model, frozen=True):
+    """A release archive. `architecture` is as in `uname -m`, and `needed_bytes` is the disk space to install it."""
+
+    version: str = ""
+    architecture: str = ""
+    sha256: str = ""
+    needed_bytes: int = 0
+
+    @property
+    def release(self) -> str:
+        """The name of the release's directory on a node."""
+        return f"{self.version}-{self.sha256[:12]}"
+
+
+class NodeUpgrade(Model, frozen=True):
+    """One node's part in an upgrade.
+
+    `target` and `previous` are names of releases, and are empty until the node has staged the target. `attempt` is the
+    store revision of the latest order to switch, or 0 if there was none. `message` says why the node was skipped or has
+    failed, and how to fix that.
+    """
+
+    node_id: str = ""
+    name: str = ""
+    step: UpgradeStep = UpgradeStep.PENDING
+    target: str = ""
+    previous: str = ""
+    attempt: int = 0
+    message: str = ""
+
+
+class Upgrade(Model, frozen=True):
+    """The latest upgrade. `release_version` is the version that it installs, from one archive for each architecture.
+
+    `has_ended` is set once the state is final and the nodes have removed the files that they no longer need. The API
+    creates the row, sets the states that users request, and returns nodes to PENDING. The leader's `upgrades` loop
+    writes everything else.
+    """
+
+    id: str
+    version: int = 0
+    updated_at: float = 0.0
+    release_version: str = ""
+    archives: tuple[UpgradeArchive, ...] = ()
+    state: UpgradeState = UpgradeState.UPGRADING
+    nodes: tuple[NodeUpgrade, ...] = ()
+    has_ended: bool = False
+
+    def nodes_at(self, *steps: UpgradeStep) -> list[NodeUpgrade]:
+        return [node for node in self.nodes if node.step in steps]
+
+    def archive_for(self, node: Node) -> UpgradeArchive | None:
+        wanted = node.description.platform.arch
+        return next((one for one in self.archives if one.architecture.replace("aarch64", "arm64") == wanted), None)
+
+    def mismatch(self, node: Node) -> str:
+        """Return why none of the archives suits a node, or "" if one does."""
+        description = node.description
+        if version_key(self.release_version) < version_key(description.engine_version):
+            return f"{node.name} runs {description.engine_version}, and cannot be downgraded to {self.release_version}"
+        if self.archive_for(node) is None:
+            return f"{node.name} needs an archive for {description.platform.arch}: pass one for each architecture"
+        return ""
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether a node has failed, so that no other is switched until an admin resumes or rolls back."""
+        return bool(self.nodes_at(UpgradeStep.FAILED)) and not self.state.is_final
+
+    @property
+    def summary(self) -> str:
+        """One line for people, such as `to 0.5.0, upgrading (paused): 2 staged, 2 upgraded, 1 failed`."""
+        counts = ((len(self.nodes_at(step)), step) for step in UpgradeStep)
+        nodes = ", ".join(f"{count} {step}" for count, step in counts if count)
+        note = " (paused)" if self.is_paused else " (not finalized)" if self.state is UpgradeState.UPGRADED else ""
+        return f"to {self.release_version}, {self.state}{note}: {nodes}"

@@ -1,0 +1,119 @@
+"""The files of an upgrade on a node: uploaded archives, and the releases that are unpacked from them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import shutil
+import signal
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+from swarmpy.daemon.installation import Installation
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.files import sync_directory, sync_file_system
+from swarmpy.linux import proc
+from swarmpy.model.upgrade import UpgradeArchive
+from swarmpy.units import human_bytes
+
+RESERVED_BYTES: Final = 64 * 1024 * 1024
+"""The space that an upgrade leaves free, since the Raft log and the tasks may use the same disk."""
+PROGRAM_TIMEOUT_S: Final = 120.0
+_PARTIAL: Final = ".partial"
+_MAX_OUTPUT_LENGTH: Final = 200
+
+
+async def receive_archive(path: Path, sha256: str, size_bytes: int, chunks: AsyncIterator[bytes]) -> None:
+    """Write an archive to `path`, which exists only once the archive is complete and has the digest."""
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    _require_space(path.parent, size_bytes)
+    partial, digest = path.with_name(_PARTIAL), hashlib.sha256()
+    try:
+        with partial.open("wb") as file:
+            async for chunk in chunks:
+                if file.tell() + len(chunk) > size_bytes:
+                    break
+                digest.update(chunk)
+                await asyncio.to_thread(file.write, chunk)
+            file.flush()
+            await asyncio.to_thread(os.fsync, file.fileno())
+        if digest.hexdigest() != sha256:
+            raise SwarmError(Code.CORRUPT, "the archive that arrived does not have its digest: try again")
+        partial.replace(path)
+    finally:
+        partial.unlink(missing_ok=True)
+
+
+async def unpack_release(installation: Installation, archive: UpgradeArchive, path: Path, state_dir: Path) -> None:
+    """Unpack the archive at `path`. The release's directory exists only once it has passed its self-test."""
+    releases = Path(installation.releases)
+    partial = releases / _PARTIAL
+    await asyncio.to_thread(shutil.rmtree, partial, ignore_errors=True)
+    _require_space(releases, archive.needed_bytes)
+    try:
+        partial.mkdir()
+        partial.chmod(0o755)
+        tar = ("tar", "-xzf", str(path), "-C", str(partial), "--strip-components=1", "--no-same-owner")
+        await _run("unpacking the archive", *tar)
+        await self_test(installation.daemon_of(_PARTIAL), archive.version, state_dir)
+        await asyncio.to_thread(sync_file_system, partial)
+        partial.rename(releases / archive.release)
+        sync_directory(releases)
+    finally:
+        await asyncio.to_thread(shutil.rmtree, partial, ignore_errors=True)
+
+
+async def self_test(daemon: str, version: str, state_dir: Path) -> None:
+    """Raise FAILED_PRECONDITION unless a release's swarmpyd has this version, and passes its self-test on this node."""
+    output = await _run(f"the self-test of {version}", daemon, "--state-dir", str(state_dir), "--self-test")
+    if output != f"swarmpyd {version}":
+        raise precondition(f"the self-test of {version} printed {output!r}: download or build the archive again")
+
+
+def prune_releases(installation: Installation) -> None:
+    """Remove the releases that are neither current nor used by a process, such as a task host that outlived its node.
+
+    Every process of a release is started by its interpreter's full path, and may import a module at any time.
+    """
+    commands = b"\0".join(proc.read(pid, "cmdline") for pid in proc.all_pids())
+    releases = Path(installation.releases)
+    shutil.rmtree(releases / _PARTIAL, ignore_errors=True)
+    for release in [path for path in releases.iterdir() if path.is_dir() and not path.is_symlink()]:
+        if release.name not in (installation.running, installation.current) and bytes(release) + b"/" not in commands:
+            # Renamed first, so that an interruption cannot leave half a release under its name.
+            shutil.rmtree(release.rename(releases / _PARTIAL))
+
+
+def _require_space(directory: Path, needed_bytes: int) -> None:
+    free_bytes = shutil.disk_usage(directory).free
+    if free_bytes < needed_bytes + RESERVED_BYTES:
+        raise precondition(
+            f"the disk of {directory} has {human_bytes(free_bytes)} free, and the upgrade needs "
+            f"{human_bytes(needed_bytes + RESERVED_BYTES)}: free some space"
+        )
+
+
+async def _run(what: str, *command: str) -> str:
+    """Run a program and return the last line of its output. Raises FAILED_PRECONDITION if it fails."""
+    pipe, null = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=null, stdout=pipe, stderr=pipe, start_new_session=True, umask=0o022
+    )
+    try:
+        async with asyncio.timeout(PROGRAM_TIMEOUT_S):
+            output, errors = await process.communicate()
+    except TimeoutError as error:
+        raise precondition(f"{what} did not finish within {PROGRAM_TIMEOUT_S:g} s: check the node's load") from error
+    finally:
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()
+    text = (errors if process.returncode else output).decode(errors="replace")
+    last_line = text.strip().rpartition("\n")[2][:_MAX_OUTPUT_LENGTH]
+    if process.returncode:
+        raise precondition(f"{what} failed: {last_line or f'exit status {process.returncode}'}")
+    return last_line

@@ -1,0 +1,155 @@
+"""The NodeReleases gRPC service on node.sock. `swarmpy/daemon/installation.py` explains trials."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any, Final
+
+import structlog
+
+from swarmpy.api.v1 import upgrades_pb2 as pb
+from swarmpy.api.v1 import upgrades_pb2_grpc
+from swarmpy.clock import Clock
+from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
+from swarmpy.daemon.installation import FAILURE_RECORD, Installation
+from swarmpy.daemon.node_file import read_node_file
+from swarmpy.daemon.settings import DATAPLANE, WORKER
+from swarmpy.errors import invalid, not_found, precondition
+from swarmpy.files import make_directory, write_atomic
+from swarmpy.linux.json_lines import is_listening
+from swarmpy.model.upgrade import NOT_INSTALLED, UPLOADS, UpgradeArchive, upload_name
+from swarmpy.rpc.convert import from_proto
+from swarmpy.worker.upgrade import files
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+SETTLE_S: Final = 2.0
+"""How long the worker and the data plane must have run before a trial is confirmed."""
+_RELEASE_NAME: Final = re.compile(r"\w[\w.+-]{0,99}", re.ASCII)
+_log: Final = structlog.get_logger()
+
+
+class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
+    """Serves one call at a time. `installation` is None unless the node runs from a release archive."""
+
+    def __init__(self, state_dir: Path, installation: Installation | None, clock: Clock) -> None:
+        self._state_dir, self._installation, self._clock = state_dir, installation, clock
+        self._attempt_record = state_dir / UPLOADS / "attempt"
+        self._failure_record = state_dir / "run" / FAILURE_RECORD
+        self._lock = asyncio.Lock()
+
+    async def UploadArchive(
+        self, requests: AsyncIterator[pb.UploadArchiveRequest], context: Any
+    ) -> pb.NodeReleasesResponse:
+        # Also on a node that is not upgraded itself, since any manager may have to send the archive to the others.
+        first = await anext(requests, pb.UploadArchiveRequest())
+        path, chunks = self._state_dir / upload_name(first.sha256), (request.chunk async for request in requests)
+        async with self._exclusively("store the archive"):
+            await files.receive_archive(path, first.sha256, first.size_bytes, chunks)
+        return pb.NodeReleasesResponse()
+
+    async def DiscardArchive(self, request: pb.DiscardArchiveRequest, context: Any) -> pb.NodeReleasesResponse:
+        async with self._exclusively("remove the archive"):
+            (self._state_dir / upload_name(request.sha256)).unlink(missing_ok=True)
+        return pb.NodeReleasesResponse()
+
+    async def StageRelease(self, request: pb.UpgradeArchive, context: Any) -> pb.StageReleaseResponse:
+        archive = from_proto(request, UpgradeArchive)
+        path, release = self._state_dir / upload_name(archive.sha256), _checked_name(archive.release)
+        if reason := await self._skip_reason():
+            return pb.StageReleaseResponse(skip_reason=reason)
+        installation = self._require_installation()
+        async with self._exclusively("stage the release"):
+            if installation.has_release(release):
+                await files.self_test(installation.daemon_of(release), archive.version, self._state_dir)
+            elif path.exists():
+                await files.unpack_release(installation, archive, path, self._state_dir)
+            else:
+                raise not_found(f"the archive of {release} has not been uploaded to this node")
+        _log.info("release_staged", release=release)
+        return pb.StageReleaseResponse(running=installation.running)
+
+    async def SwitchRelease(self, request: pb.SwitchReleaseRequest, context: Any) -> pb.SwitchReleaseResponse:
+        installation, release = self._require_installation(), _checked_name(request.release)
+        async with self._exclusively("switch the release"):
+            status = await self._call_supervisor("status")
+            if status["stopping"] or status["release"] != installation.running:
+                return pb.SwitchReleaseResponse()  # this worker is about to be replaced
+            if installation.running != release:
+                await self._start_trial(installation, request)
+                return pb.SwitchReleaseResponse()
+            if installation.trial == release and request.may_confirm and self._has_settled(status["processes"]):
+                installation.confirm_trial()
+                _log.info("release_trial_ended", current=installation.current)
+            return pb.SwitchReleaseResponse(is_done=installation.current == release)
+
+    async def PruneReleases(self, request: pb.PruneReleasesRequest, context: Any) -> pb.NodeReleasesResponse:
+        async with self._exclusively("remove unused releases"):
+            await asyncio.to_thread(shutil.rmtree, self._state_dir / UPLOADS, ignore_errors=True)
+            if not await self._skip_reason():
+                await asyncio.to_thread(files.prune_releases, self._require_installation())
+        return pb.NodeReleasesResponse()
+
+    async def _start_trial(self, installation: Installation, request: pb.SwitchReleaseRequest) -> None:
+        """Have swarmpyd exec the release, unless this attempt was made before, in which case it has failed."""
+        attempt = f"{request.release} {request.attempt}".encode()
+        if self._attempt_record.exists() and self._attempt_record.read_bytes() == attempt:
+            cause = self._failure_record.read_text() if self._failure_record.exists() else "swarmpyd was restarted"
+            raise precondition(
+                f"it returned from {request.release} to {installation.running}, because {cause}: "
+                "see `journalctl -u swarmpyd` there"
+            )
+        if installation.current != installation.running or not request.may_restart:
+            return  # in the first case, an earlier trial has yet to end
+        if reason := await self._skip_reason():
+            raise precondition(reason)
+        if not installation.has_release(request.release):
+            raise precondition(f"release {request.release} is no longer in {installation.releases}")
+        self._failure_record.unlink(missing_ok=True)
+        make_directory(self._attempt_record.parent, mode=0o700)
+        write_atomic(self._attempt_record, attempt)
+        await self._call_supervisor("switch", release=request.release)
+
+    def _has_settled(self, processes: dict[str, Any]) -> bool:
+        """Return whether the node's processes stay up. The leader cannot tell, since it only hears from the worker."""
+        now_s = self._clock.now()
+        is_settled = all(abs(now_s - processes[name]["since"]) >= SETTLE_S for name in (WORKER, DATAPLANE))
+        is_running = all(report["state"] in ("running", "stopped") for report in processes.values())
+        return is_settled and is_running and is_listening(str(self._state_dir / "run" / "dataplane.sock"))
+
+    async def _skip_reason(self) -> str:
+        if self._installation is None:
+            return NOT_INSTALLED
+        if not read_node_file(self._state_dir).managed_upgrades:  # read now, so that opting out needs no restart
+            return "its node.toml sets `managed = false` under [upgrade]: upgrade it by hand"
+        if not (await self._call_supervisor("status"))["has_service_manager"]:
+            return "systemd does not run its swarmpyd, so it could not return from a failed upgrade: upgrade it by hand"
+        return ""
+
+    def _require_installation(self) -> Installation:
+        if self._installation is None:
+            raise precondition(NOT_INSTALLED)
+        return self._installation
+
+    async def _call_supervisor(self, op: str, **fields: Any) -> dict[str, Any]:
+        with closing(AsyncSupervisorClient(socket_path(self._state_dir))) as supervisor:
+            return await supervisor.call(op, **fields)
+
+    @asynccontextmanager
+    async def _exclusively(self, action: str) -> AsyncIterator[None]:
+        async with self._lock:
+            try:
+                yield
+            except OSError as error:
+                raise precondition(f"cannot {action}: {error}") from error
+
+
+def _checked_name(release: str) -> str:
+    if not _RELEASE_NAME.fullmatch(release):
+        raise invalid(f"{release!r} is not the name of a release: use only letters, digits and . + - _")
+    return release
