@@ -17,6 +17,7 @@ nav:
           - production.md
           - node.md
           - managers.md
+          - upgrading.md
           - recovery.md
           - moving.md
           - alerts.md

@@ -85,7 +85,7 @@ class Node:
             log_path: receives the processes' standard error; None puts it next to the state directory.
             options: swarmpyd options, in addition to the state directory and address.
             environ: the processes' environment; the attribute may be changed before a restart.
-            wrap: a command prefix that execs swarmpyd.
+            wrap: a command prefix that execs swarmpyd; the attribute may be changed before a restart.
             sources: the source tree to run; the attribute may be changed before a restart.
         """
         self.name = name
@@ -95,7 +95,7 @@ class Node:
         self.daemon: subprocess.Popen[bytes] | ForkedProcess | None = None
         self._mark = uuid.uuid4().hex
         self._options = tuple(options)
-        self._wrap = tuple(wrap)
+        self.wrap = tuple(wrap)
         self.sources = sources
         self.environ: dict[str, str] = {**NO_DOCKER_HUB, **environ, "PYTHONPATH": str(ROOT)}
         self._client: Client | None = None
@@ -171,13 +171,13 @@ class Node:
         environ |= {"PYTHONPATH": str(self.sources), "PYTHONSAFEPATH": "1"}
         args = [*command, *self._options]
         with self.log_path.open("ab") as log, Path(os.devnull).open("rb") as null:
-            if os.environ.get(PRELOADED_VARIABLE) and self.sources == ROOT and not self._wrap:
+            if os.environ.get(PRELOADED_VARIABLE) and self.sources == ROOT and not self.wrap:
                 streams = (null.fileno(), log.fileno(), log.fileno())
                 self.daemon = ForkedProcess(args, environ, streams, netns=self.location.netns, outlives=True)
                 return
             # Use a new session, so that Ctrl-C reaches only the cluster's owner, which then stops the nodes.
             self.daemon = subprocess.Popen(
-                [*self.location.nsenter, *self._wrap, *args],
+                [*self.location.nsenter, *self.wrap, *args],
                 env=environ,
                 stdin=null,
                 stdout=log,

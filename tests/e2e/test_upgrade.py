@@ -99,7 +99,7 @@ async def test_tasks_keep_running_while_their_nodes_are_upgraded(
         for replicas, place in enumerate(order, 5):
             node = cluster[place]
             if place == order[0]:
-                await asyncio.to_thread(_stop_without_tasks, node)
+                await asyncio.to_thread(stop_without_tasks, node)
             else:
                 node.kill("swarmpyd")
             await node.close()
@@ -178,7 +178,7 @@ async def _scales(cluster: Cluster, wanted: str) -> bool:
     return (await cluster.manager.cli("service", "scale", "--detach", wanted, check=False)).status == 0
 
 
-def _stop_without_tasks(node: Node) -> None:
+def stop_without_tasks(node: Node) -> None:
     with node.supervisor() as client:
         client.call("shutdown", tasks=False)
     assert node.daemon is not None
