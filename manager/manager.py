@@ -63,6 +63,7 @@ from swarmpy.manager.leadership.initial_state import ClusterInitializer
 from swarmpy.manager.leadership.loop_failure import LoopFailureHandler
 from swarmpy.manager.leadership.stall_detector import RaftStallDetector
 from swarmpy.manager.maintenance.loop import UpgradeRunner
+from swarmpy.manager.maintenance.reboot_loop import RebootRunner
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.directory import RaftPeerAddressSync
 from swarmpy.manager.membership.level_guard import FeatureLevelGuard
@@ -344,6 +345,7 @@ class Manager:
                 AuxiliaryLoop.UPGRADES: lambda: UpgradeRunner(
                     store, self._raft, clock, self._settings.state_dir, self._connect_to_node
                 ),
+                AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
                 # The servers hold on to these, so they are reused, and reset themselves when they stop.
                 AuxiliaryLoop.STATS: lambda: self._stats,
                 AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,
@@ -361,6 +363,13 @@ class Manager:
 
         async with Client(sockets(self._settings.state_dir)) as client:
             yield client.on_node(node_id).releases
+
+    async def _order_reboot(self, node_id: str, boot_id: str) -> str:
+        from swarmpy.client.client import Client  # only during a reboot
+        from swarmpy.client.paths import sockets
+
+        async with Client(sockets(self._settings.state_dir)) as client:
+            return await client.on_node(node_id).order_reboot(boot_id)
 
     def _supervise(self, loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]) -> AuxiliaryLoops:
         return AuxiliaryLoops(loops, self._loop_failures, self._settings.identity.node_id, self._clock)

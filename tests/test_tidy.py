@@ -176,6 +176,8 @@ PURE: Final = (
     "manager/store/transaction.py",
     "manager/store/view.py",
     "manager/maintenance/plan.py",
+    "manager/maintenance/reboot_plan.py",
+    "manager/maintenance/reboot_requests.py",
     "manager/maintenance/requests.py",
     "manager/membership/group.py",
     "manager/membership/plan.py",

@@ -51,6 +51,7 @@ from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import read_permissions
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
+from swarmpy.worker.machine.reboot import MachineRebooter
 from swarmpy.worker.machine.resources import (
     NO_HAPROXY,
     MachineInfo,
@@ -111,6 +112,7 @@ class TaskRuntime:
         self._published_on = default_publish_addresses(node_env.state_dir, node_env.data_addr)
         self.timers = Timers(clock)
         self.events = EventBus(clock)
+        self.rebooter = MachineRebooter(node_env)
         self._processes = ForkServerClient()
         self.logs = LogStore(node_env.state_dir / "tasks", clock, None, LogDrivers(clock, rng), self._processes)
         self.cgroups = _make_cgroups(node_env, clock)

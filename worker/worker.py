@@ -173,6 +173,7 @@ class Worker:
         self._serve_task_access(server)
         releases = NodeReleasesServicer(self._node_env.state_dir, find_installation(sys.executable), self._clock)
         upgrades_pb2_grpc.add_NodeReleasesServicer_to_server(releases, server)
+        node_pb2_grpc.add_MachineServicer_to_server(self._runtime.rebooter, server)
         if read_node_file(self._node_env.state_dir).cluster_reads:
             from swarmpy.worker.session.cluster_reads import ClusterReadProxy
 

@@ -72,7 +72,7 @@ class FilteredView:
     def show(self, table: Table[T], row: T) -> T | None:
         """Return the row as the caller may see it, or None if it is hidden."""
         if table.scope is Scope.PUBLIC:
-            return self._without_hidden_ports(row) if table is tables.NODES and self._redacted else row
+            return self._without_hidden_services(row) if table is tables.NODES and self._redacted else row
         role = self._role_on_row(table, row)
         if role is None:
             return None
@@ -81,10 +81,11 @@ class FilteredView:
     def _show_all(self, table: Table[T], rows: Collection[T]) -> Collection[T]:
         return [shown for row in rows if (shown := self.show(table, row)) is not None]
 
-    def _without_hidden_ports(self, node: Any) -> Any:
-        if not node.unserved_ports or self._caller.may(Role.VIEWER, ""):
+    def _without_hidden_services(self, node: Any) -> Any:
+        if not (node.unserved_ports or node.reboot) or self._caller.may(Role.VIEWER, ""):
             return node
-        return replace(node, unserved_ports=tuple(one for one in node.unserved_ports if one.port in self._ports))
+        ports = tuple(one for one in node.unserved_ports if one.port in self._ports)
+        return replace(node, unserved_ports=ports, reboot=node.reboot and replace(node.reboot, message="", replicas={}))
 
     def _role_on_row(self, table: Table[Any], row: Any) -> Role | None:
         if table.scope is Scope.STACK:

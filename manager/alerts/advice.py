@@ -11,6 +11,7 @@ from swarmpy.model.hook import hook_job_name
 from swarmpy.model.job import Run
 from swarmpy.model.members import member_names
 from swarmpy.model.node import Node
+from swarmpy.model.reboot import NodeReboot, RebootStep
 from swarmpy.model.release_progress import failed_hook
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route_status import CertificateStatus
@@ -62,6 +63,14 @@ def for_unreachable_manager(node: Node) -> IssueAdvice:
         "its manager does not respond to the leader, so the cluster tolerates one manager failure less",
         f"run `swarmpy swarm status`, and check `swarmpy info` and `journalctl -u swarmpyd` on {node.name}",
     )
+
+
+def for_stuck_reboot(node: Node, reboot: NodeReboot) -> IssueAdvice:
+    cancel = "run `swarmpy node reboot --cancel`"
+    if reboot.step is RebootStep.FAILED:
+        fix = f"fix the node and run `swarmpy node reboot {_node_argument(node)}`, or {cancel}"
+        return IssueAdvice(f"its reboot failed: {_quote(reboot.message)}", fix)
+    return IssueAdvice(f"its reboot {_quote(reboot.message)}", f"fix what it waits for, and it continues; or {cancel}")
 
 
 def for_unserved_routes() -> IssueAdvice:
@@ -173,7 +182,9 @@ def for_task_without_data(
         fix = f"have an admin restore {claim.label} on another node, and constrain the service to that node"
         then = f"; then a deployer can run {release}" if waits else ""
         return IssueAdvice(found.cause, f"{fix}{then}; unless it is restored, the task starts without that data")
-    if node.state is NodeState.DOWN:
+    if node.is_cordoned and node.state is not NodeState.DOWN:
+        fix = f"wait for the reboot of node {node.name}, which has its data ({claim.label})"
+    elif node.state is NodeState.DOWN:
         fix = f"bring back node {node.name}, which has its data ({claim.label})"
     elif node.spec.availability is not Availability.ACTIVE:
         activate = f"`swarmpy node update --availability active {_node_argument(node)}`"

@@ -28,6 +28,7 @@ class AuxiliaryLoop(enum.Enum):
     REBALANCER = "tasks are not moved to new nodes"
     RELEASE_ANALYSIS = "updates with limits are not judged, and timed promotions wait"
     ROTATIONS = "rotations of the root certificate and the unlock key do not complete"
+    REBOOTS = "reboots do not continue"
     SCHEDULES = "scheduled jobs do not start"
     STATS = "stats have gaps, which keeps services from scaling down"
     TOKEN_REAPER = "expired tokens are not deleted"

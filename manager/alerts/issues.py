@@ -17,6 +17,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.reboot import RebootStep
 from swarmpy.model.release_progress import awaited_action, awaits_hook
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.route_status import CertificateState
@@ -25,6 +26,8 @@ from swarmpy.model.states import Availability, NodeState, RunState, TaskState, U
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeStep
 
+REBOOT_STUCK_S: Final = 600.0
+"""How long one step of a reboot may wait. Until then, a node that is rebooting is not reported as down."""
 DISK_WARNING: Final = 0.85
 DISK_CRITICAL: Final = 0.95
 DISK_RECOVERED: Final = 0.80
@@ -146,6 +149,14 @@ def _record_paused_upgrade(findings: DetectedIssues, view: StoreView, upgrade: U
 
 
 def _check_node(view: StoreView, node: Node, disk_usage: float | None, now: float) -> _Checks:
+    if (reboot := node.reboot) is not None and not reboot.is_canceled:
+        is_overdue = now - reboot.since >= REBOOT_STUCK_S
+        if reboot.step is RebootStep.FAILED or (reboot.message and is_overdue):
+            summary, found = "holds up the reboots", advice.for_stuck_reboot(node, reboot)
+            yield _IssueDetails(Condition.REBOOT_STUCK, Severity.WARNING, summary, found, reboot.since)
+        elif node.is_away_for_reboot and not is_overdue:
+            yield from (Condition.NODE_DOWN, Condition.MANAGER_UNREACHABLE, Condition.DISK_USAGE)
+            return
     if node.state is NodeState.DOWN:
         yield from (Condition.MANAGER_UNREACHABLE, Condition.DISK_USAGE)
         if node.boot_id or not 0 <= now - node.created_at < JOIN_GRACE_S:

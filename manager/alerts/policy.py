@@ -28,6 +28,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.FIREWALL_BLOCKS_TASK_TRAFFIC: 60.0,
     Condition.CONTROL_LOOP_FAILED: 0.0,
     Condition.UPGRADE_PAUSED: 0.0,
+    Condition.REBOOT_STUCK: 0.0,
 }
 """The conditions that cause alerts, and how long each must last."""
 RESOLVE_AFTER_S: Final = 5.0

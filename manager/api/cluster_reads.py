@@ -48,6 +48,7 @@ _VISIBLE_FIELDS: Final[Mapping[str, str]] = {
     "Node": "id message addr data_addr boot_id",
     "NodeDescription": "hostname engine_labels engine_version capabilities container_runtime storage_driver subnets "
     "firewall_problems",
+    "NodeReboot": "step",
     "NodeSecurity": "issuer trusted",
     "NodeSpec": "name labels",
     "Platform": "os arch",

@@ -13,6 +13,7 @@ import structlog
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.failed_loops import LoopFailures
+from swarmpy.manager.maintenance.reboot_plan import summarize_reboots
 from swarmpy.manager.raft.types import PeerStatus, RaftRole, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, UPGRADES
@@ -84,6 +85,7 @@ class RaftStatusReporter:
             snapshot_problem=self._snapshot_problem(),
             failing_loops=", ".join(sorted(loop.label for loop, failure in self._loop_failures.items() if failure)),
             feature_level=cluster.feature_level if (cluster := find_cluster(self._store.view())) else 0,
+            reboots=summarize_reboots(self._store.view()),
         )
         if (upgrade := self._store.view().get(UPGRADES, UPGRADE_ID)) is not None and not upgrade.has_ended:
             response.upgrade = upgrade.summary

@@ -28,6 +28,7 @@ from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
 from swarmpy.manager.api.paging import fill_page
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.raft_status import RaftStatusReporter
+from swarmpy.manager.api.reboots import RebootsApi
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.api.snapshots import save_snapshot
@@ -92,6 +93,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         self._services = ServicesApi(store, clock, random_bytes)
         self._rollbacks = RollbacksApi(store, clock)
         self._nodes = NodesApi(store, clock, demotion_blocker)
+        self._reboots = RebootsApi(store, clock)
         self._tasks = TasksApi(store)
         self._cluster = ClusterSettingsApi(store, clock, random_bytes)
         self._keys = ClusterKeysApi(store, clock, random_bytes)
@@ -165,6 +167,16 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def GetNodeImpact(self, request: pb.GetNodeImpactRequest, context: Any) -> pb.GetNodeImpactResponse:
         spec = from_proto(request.spec, NodeSpec) if request.HasField("spec") else None
         return pb.GetNodeImpactResponse(warnings=self._nodes.impact(request.ref, spec))
+
+    async def GetRebootImpact(self, request: pb.GetRebootImpactRequest, context: Any) -> pb.GetNodeImpactResponse:
+        return pb.GetNodeImpactResponse(warnings=self._reboots.check(request.refs, force=request.force))
+
+    async def RebootNodes(self, request: pb.RebootNodesRequest, context: Any) -> pb.RebootNodesResponse:
+        await self._reboots.start(request.refs, checked_request_id(request), request.unlock_key, force=request.force)
+        return pb.RebootNodesResponse()
+
+    async def CancelReboots(self, request: pb.CancelRebootsRequest, context: Any) -> pb.CancelRebootsResponse:
+        return pb.CancelRebootsResponse(node_ids=await self._reboots.cancel(checked_request_id(request)))
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> pb.CreateServiceResponse:
         spec = from_proto(request.spec, ServiceSpec)

@@ -1,1 +1,1 @@
-"""Upgrades of the whole cluster, which the leader executes from a stored plan. See manager/DESIGN.md."""
+"""Upgrades and reboots, which the leader executes from stored plans. See manager/DESIGN.md."""

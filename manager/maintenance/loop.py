@@ -36,6 +36,15 @@ _Step = Callable[[Upgrade, NodeUpgrade, Node, "NodeReleases"], Awaitable[NodeUpg
 """Tries a step on a node once, and returns its outcome, or None to be called again."""
 
 
+async def hand_over(raft: RaftGroup, reason: str) -> None:
+    """Try once to transfer leadership."""
+    _log.info("leadership_transfer_started", reason=reason)
+    try:
+        await raft.transfer()
+    except SwarmError as error:
+        _log.warning("leadership_transfer_failed", reason=error.message)
+
+
 class UpgradeRunner:
     """Executes the stored upgrade, if there is one.
 
@@ -75,7 +84,8 @@ class UpgradeRunner:
                 case plan.Switch(nodes):
                     await self._run_on_nodes(upgrade, nodes, self._switch)
                 case plan.HandOver():
-                    await self._hand_over()
+                    await hand_over(self._raft, "this manager is upgraded next")
+                    await self._clock.sleep(POLL_INTERVAL_S)
                 case plan.Prune(nodes):
                     await self._prune(nodes)
                     await self._save(replace(upgrade, has_ended=True))
@@ -87,14 +97,6 @@ class UpgradeRunner:
             if error.code is not Code.OUT_OF_SEQUENCE:
                 raise
             await self._clock.sleep(POLL_INTERVAL_S)  # an admin has changed the plan; wait until that is applied
-
-    async def _hand_over(self) -> None:
-        _log.info("leadership_transfer_started", reason="this manager is upgraded next")
-        try:
-            await self._raft.transfer()
-        except SwarmError as error:
-            _log.warning("leadership_transfer_failed", reason=error.message)
-        await self._clock.sleep(POLL_INTERVAL_S)
 
     async def _run_on_nodes(self, upgrade: Upgrade, nodes: Sequence[NodeUpgrade], step: _Step) -> None:
         async def run_and_record(before: NodeUpgrade) -> None:

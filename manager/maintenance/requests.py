@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.maintenance.plan import with_nodes
+from swarmpy.manager.maintenance.reboot_plan import holds_queue
 from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model.node import Node
@@ -41,18 +42,16 @@ def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str) 
             f"the upgrade to {last.release_version} has not ended ({last.state}): see `swarmpy swarm upgrade`, and "
             "end it with --finalize or --rollback"
         )
-    expected_key = get_cluster(view).unlock_key
-    if expected_key and not hmac.compare_digest(unlock_key.encode(), expected_key.encode()):
+    if any(node.reboot is not None and holds_queue(node, node.reboot) for node in view.all(NODES)):
         raise precondition(
-            "the managers are autolocked, and one that crashes during the upgrade will need the unlock key: "
-            "enter the key that `swarmpy swarm unlock-key` shows, and keep it at hand"
+            "nodes are being rebooted: wait until `swarmpy node reboot` lists none, or run it with --cancel"
         )
+    require_unlock_key(view, unlock_key, "one that crashes during the upgrade")
     upgrade = Upgrade(
         UPGRADE_ID, version=last.version if last else 0, release_version=archives[0].version, archives=tuple(archives)
     )
     if problems := [problem for node in view.all(NODES) if (problem := _node_problem(node, upgrade))]:
-        more = f"; and {len(problems) - 5} more nodes" if len(problems) > 5 else ""
-        raise precondition("; ".join(sorted(problems)[:5]) + more)
+        raise precondition(summarize(problems))
     return _with_all_nodes(view, upgrade)
 
 
@@ -72,6 +71,22 @@ def control(view: StoreView, action: UpgradeAction) -> Upgrade:
     return msgspec.structs.replace(_with_all_nodes(view, _retried(upgrade)), state=UpgradeState.UPGRADING)
 
 
+def require_unlock_key(view: StoreView, unlock_key: str, which: str) -> None:
+    """Make sure that the admin has the key of autolocked managers. `which` describes those that will need it."""
+    expected_key = get_cluster(view).unlock_key
+    if expected_key and not hmac.compare_digest(unlock_key.encode(), expected_key.encode()):
+        raise precondition(
+            f"the managers are autolocked, and {which} will need the unlock key: "
+            "enter the key that `swarmpy swarm unlock-key` shows, and keep it at hand"
+        )
+
+
+def summarize(problems: Sequence[str]) -> str:
+    """Return the problems of several nodes as one message."""
+    more = f"; and {len(problems) - 5} more nodes" if len(problems) > 5 else ""
+    return "; ".join(sorted(problems)[:5]) + more
+
+
 def _check_archives(archives: Sequence[UpgradeArchive]) -> None:
     for archive in archives:
         upload_name(archive.sha256)
@@ -79,13 +94,18 @@ def _check_archives(archives: Sequence[UpgradeArchive]) -> None:
         raise invalid("an upgrade needs archives of one version, and only one for each architecture")
 
 
-def _node_problem(node: Node, upgrade: Upgrade) -> str:
+def manager_problem(node: Node) -> str:
+    """Return why no other manager may restart, if this node is an unreachable manager; otherwise ""."""
     if node.manager is not None and (node.state is NodeState.DOWN or not node.manager.reachable):
         return (
             f"manager {node.name} is unreachable, so restarting another could lose the quorum: start it, "
             "run `swarmpy swarm unlock` on it if it is locked, or demote it"
         )
-    return "" if node.state is NodeState.DOWN else upgrade.mismatch(node)
+    return ""
+
+
+def _node_problem(node: Node, upgrade: Upgrade) -> str:
+    return manager_problem(node) or ("" if node.state is NodeState.DOWN else upgrade.mismatch(node))
 
 
 def _retried(upgrade: Upgrade) -> Upgrade:

@@ -138,7 +138,7 @@ def dead_managers(
     if not after_s:
         return []
     for node in nodes:
-        if node.manager is None or node.spec.role is not NodeRole.MANAGER:
+        if node.manager is None or node.spec.role is not NodeRole.MANAGER or node.is_away_for_reboot:
             continue
         since_s = unreachable_since_s.get(node.manager.raft_id)
         if since_s is None or now_s - since_s < after_s or not has_quorum_without(status, (node.manager.raft_id,)):

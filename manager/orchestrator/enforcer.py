@@ -87,7 +87,8 @@ def _stop_task(node: Node, tx: Transaction, found: tuple[Task, str]) -> None:
 
 def _node_inputs(node: Node) -> object:
     """Return the fields of a node that constraints and reservations depend on."""
-    return node.spec.labels, node.spec.role, node.spec.name, node.addr, node.data_addr, node.description, node.state
+    status = (node.addr, node.data_addr, node.description, node.state, node.reboot_step)
+    return node.spec.labels, node.spec.role, node.spec.name, status
 
 
 def _template(view: StoreView, task: Task) -> TaskSpec | None:

@@ -19,8 +19,9 @@ from swarmpy.manager.policy.update_policy import active_policy
 from swarmpy.model.members import missing_members
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import MemberWait
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
+from swarmpy.model.wishes import is_shutting_down
 
 STATUS_REPORT_S: Final = 5.0
 """How long a node that has returned gets to report its tasks. Until then, their statuses are from before it left."""
@@ -111,8 +112,8 @@ class MemberGuard:
         return {task.slot for task in running if task.ready_since and not self._context.is_on_down_node(task)}
 
     def _is_up(self, task: Task) -> bool:
-        context = self._context
-        return task.is_endpoint and context.node(task.node_id) is not None and not context.is_on_down_node(task)
+        node = self._context.node(task.node_id) if task.is_endpoint else None
+        return node is not None and node.state is not NodeState.DOWN and not is_shutting_down(node)
 
     def _is_trusted(self, task: Task) -> bool:
         """Return whether a task is up, and that is neither a moment in a crash loop nor an outdated status."""
@@ -139,4 +140,6 @@ class MemberGuard:
 
     def _is_drain_overridden(self, task: Task) -> bool:
         override, node = self._context.service.member_override, self._context.node(task.node_id)
+        if node is not None and node.reboot is not None and self._context.moves_for_reboot(task):
+            return node.reboot.is_forced or (override is not None and node.reboot.revision < override.revision)
         return override is not None and node is not None and node.spec_revision < override.revision

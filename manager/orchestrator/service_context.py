@@ -9,7 +9,7 @@ from functools import cached_property
 from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy
-from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
+from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, has_affinity
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
@@ -121,7 +121,16 @@ class ServiceContext:
         node = self.node(task.node_id)
         if node is None or (node.state is NodeState.DOWN and self._is_replaceable(task)):
             return NodeEffectOnTask.LOST
-        return NodeEffectOnTask.LEAVING if node.spec.availability is Availability.DRAIN else NodeEffectOnTask.STAYS
+        is_leaving = node.spec.availability is Availability.DRAIN or self.moves_for_reboot(task)
+        return NodeEffectOnTask.LEAVING if is_leaving else NodeEffectOnTask.STAYS
+
+    def moves_for_reboot(self, task: Task) -> bool:
+        """Return whether a task leaves its node only because of a reboot. One with data there waits to be stopped."""
+        node = self.node(task.node_id)
+        if node is None or not node.is_cordoned or node.spec.availability is Availability.DRAIN or not task.slot:
+            return False
+        version = self._version(task.spec_version)
+        return version is None or not has_affinity(version)
 
     def _is_replaceable(self, task: Task) -> bool:
         """Return whether to give up a task on a node that is down. One whose successor would need that node stays."""
@@ -164,7 +173,7 @@ class ServiceContext:
             return f"node {task.node_id} was removed"
         if node.state is NodeState.DOWN:
             return f"node {node.name} is down"
-        return f"node {node.name} is drained"
+        return f"node {node.name} is {'being rebooted' if self.moves_for_reboot(task) else 'drained'}"
 
     @cached_property
     def _moves(self) -> Mapping[str, str]:
@@ -317,7 +326,7 @@ class ServiceContext:
 
 
 def _accepts_tasks(node: Node) -> bool:
-    return node.state is not NodeState.DOWN and node.spec.availability is Availability.ACTIVE
+    return node.state is not NodeState.DOWN and node.spec.availability is Availability.ACTIVE and not node.is_cordoned
 
 
 def _has_probe(version: ServiceVersion | None) -> bool:

@@ -17,8 +17,9 @@ Nothing records which row of this table a slot is in. `plan_slot` reads that fro
 returns only the next actions. A handover can thus be interrupted anywhere. If B crashes, its successor becomes the head
 while A keeps serving; if A's node is made active again first, B is stopped and A keeps the slot.
 
-Waits for another task end after `HANDOVER_TIMEOUT_S`, with one exception: a task that may still be writing to the
-slot's data is waited for until it stops or its node is lost.
+Waits for another task end after `HANDOVER_TIMEOUT_S`, with two exceptions. A task that may still be writing to the
+slot's data is waited for until it stops or its node is lost. A task that moves for a reboot keeps serving until its
+successor is ready, because the reboot can wait.
 """
 
 from __future__ import annotations
@@ -156,12 +157,13 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
     kept = []
     for task in older:
         leaving = context.disposition(task) is NodeEffectOnTask.LEAVING
+        is_urgent = leaving and not context.moves_for_reboot(task)
         if task.state < TaskState.RUNNING:
             plan.stop(task, f"superseded by task {head.id}")
         elif head.is_endpoint:
             kept.append(task)
             plan.wake(context.trusted_at(head))
-        elif leaving and _is_stuck(context, head):
+        elif is_urgent and _is_stuck(context, head):
             plan.stop(task, context.eviction_reason(task))
         elif _is_blocked_by(head, task) or (_must_stop_first(context, [task]) and _can_take_over(context, task, head)):
             plan.stop(
@@ -169,7 +171,7 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
             )
         else:
             kept.append(task)
-            if leaving:
+            if is_urgent:
                 plan.wake(context.deadline(head.created_at, HANDOVER_TIMEOUT_S))
     return [*kept, head]
 

@@ -75,7 +75,9 @@ class WorkQueue:
         if before is not None and after is not None and _node_inputs(before) == _node_inputs(after):
             return
         self.services |= self.global_jobs | self.rebalancing
-        if before is not None and (before.spec.availability is Availability.PAUSE or before.state is NodeState.DOWN):
+        if before is not None and (
+            before.spec.availability is Availability.PAUSE or before.state is NodeState.DOWN or before.is_cordoned
+        ):
             # An update may have skipped this node's tasks.
             self.services |= self.global_services
             return
@@ -140,7 +142,7 @@ def _service_inputs(service: Service) -> object:
 
 def _node_inputs(node: Node) -> object:
     """Return the fields of a node that determine whether tasks belong on it."""
-    return node.state is NodeState.DOWN, node.spec, node.addr, node.description
+    return node.state is NodeState.DOWN, node.spec, node.addr, node.description, node.reboot_step
 
 
 def affects_tasks(before: Node | None, after: Node | None) -> bool:
@@ -150,7 +152,8 @@ def affects_tasks(before: Node | None, after: Node | None) -> bool:
     if after is None:
         return True
     liveness_changed = (before.state is NodeState.DOWN) is not (after.state is NodeState.DOWN)
-    return liveness_changed or before.spec.availability is not after.spec.availability
+    cordon_changed = before.is_cordoned is not after.is_cordoned
+    return liveness_changed or cordon_changed or before.spec.availability is not after.spec.availability
 
 
 def may_accept_tasks(before: Node | None, after: Node | None) -> bool:

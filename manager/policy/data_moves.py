@@ -88,7 +88,7 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
         service = _named(view, spec.name) if spec.update.parallelism else None
         if service is not None and (missing := _missing_members(view, service)):
             warnings.append(f"the update stops no other member until {member_names(spec.name, missing)} is ready")
-    return _bounded(warnings)
+    return bounded(warnings)
 
 
 def node_warnings(view: StoreView, node: Node, changed: Node | None) -> list[str]:
@@ -104,7 +104,7 @@ def node_warnings(view: StoreView, node: Node, changed: Node | None) -> list[str
             continue
         here = [data for data in replica_data(view, service.spec) if data.claim.node_id == node.id]
         is_drain = changed is not None and _fits(placement, changed)
-        if service.id in running and not any(data.waits for data in here) and _has_no_other_node(view, service, node):
+        if service.id in running and not any(data.waits for data in here) and has_no_other_node(view, service, node):
             kept = f"; its data ({here[0].claim.label}) stays there" if here else ""
             warnings.append(f"{service.name} will not run, because no node but {node.name} can take it{kept}")
         else:
@@ -117,7 +117,7 @@ def node_warnings(view: StoreView, node: Node, changed: Node | None) -> list[str
             warnings += (f"{service.name}.{claim.slot} has left earlier data in {claim.location}" for claim in left)
         elif is_drain and service.id in running:
             warnings += _drain_wait_warnings(view, service, node)
-    return _bounded(warnings)
+    return bounded(warnings)
 
 
 def _drain_wait_warnings(view: StoreView, service: Service, node: Node) -> Iterator[str]:
@@ -217,7 +217,7 @@ def _missing_members(view: StoreView, service: Service) -> list[int]:
     return sorted(missing_members(service, tasks, is_serving)) if any(map(is_serving, tasks)) else []
 
 
-def _has_no_other_node(view: StoreView, service: Service, node: Node) -> bool:
+def has_no_other_node(view: StoreView, service: Service, node: Node) -> bool:
     placement = service.spec.task.placement
     return not service.spec.mode.kind.is_global and not any(
         other.id != node.id and other.state is NodeState.READY and _keeps_tasks(placement, other)
@@ -242,6 +242,6 @@ def _tasks(view: StoreView, service: Service) -> Sequence[Task]:
     return list(view.find(TASKS, "service_id", service.id))
 
 
-def _bounded(warnings: list[str]) -> list[str]:
+def bounded(warnings: list[str]) -> list[str]:
     hidden = len(warnings) - MAX_WARNINGS
     return [*warnings[:MAX_WARNINGS], f"and {hidden} more such warnings"] if hidden > 0 else warnings

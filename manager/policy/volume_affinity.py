@@ -15,7 +15,8 @@ whether it may go anywhere else, and what the user is told if it does. Take `db.
 
 The last row is the exception to `prefer`. Going back to node1 would look like a recovery, but would hide every write
 since the first failure, and each further outage would switch copies again. With `require`, the task already waits in
-the second row, until the node returns or the user releases the claim.
+the second row, until the node returns or the user releases the claim. It does so with `prefer` too if the managers are
+rebooting the node.
 
 Stored claims lag behind the tasks, and do not exist before all managers are upgraded. Lookups therefore merge them with
 claims derived from the slot's tasks. `dispatcher/volume_claims.py` stores claims, and `scheduler/data_locality.py` acts
@@ -38,7 +39,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType, NodeState, TaskState, VolumeAffinity
+from swarmpy.model.states import Availability, MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
 from swarmpy.model.wishes import is_shutting_down
@@ -122,7 +123,7 @@ def affinity_with(
     can_bind = can_store_claims(view)
 
     def binds(claim: VolumeClaim) -> bool:
-        is_required = requires_its_node(version.task, mounts[claim])
+        is_required = requires_its_node(version.task, mounts[claim]) or _is_rebooting(view.get(NODES, claim.node_id))
         return can_bind and claim in latest and not claim.is_released and (is_required or would_flip(claim))
 
     def would_flip(claim: VolumeClaim) -> bool:
@@ -169,6 +170,13 @@ def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
     """Return the claims on data that a service's tasks have left behind, unless that was acknowledged; oldest first."""
     claims = view.find(VOLUME_CLAIMS, "service", service_name.casefold())
     return sorted((claim for claim in claims if claim.is_left_behind), key=lambda claim: (claim.left_at, claim.id))
+
+
+def _is_rebooting(node: Node | None) -> bool:
+    """Return whether a node will take its tasks back after a reboot. A user who drains it wants them to move."""
+    if node is None or node.reboot is None:
+        return False
+    return node.reboot.has_begun and node.spec.availability is not Availability.DRAIN
 
 
 def _is_away(node: Node | None) -> bool:

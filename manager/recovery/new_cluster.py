@@ -104,8 +104,11 @@ def _sole_manager_row(known: Node | None, founder: RecoveringManagerInfo, member
 
 
 def _clear_boot_id(node: Node) -> Node:
-    """Clear a node's boot id to force a full endpoint update; its endpoints may not match the recovered state."""
-    return msgspec.structs.replace(node, boot_id="")
+    """Clear a node's boot id to force a full endpoint update; its endpoints may not match the recovered state.
+
+    Its reboot is dropped too, since it may have happened or been canceled after the state was saved.
+    """
+    return msgspec.structs.replace(node, boot_id="", reboot=None)
 
 
 def _demote(node: Node, now_s: float) -> Node:

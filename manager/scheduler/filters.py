@@ -21,6 +21,7 @@ from swarmpy.reasons import Reason
 
 _NOT_READY: Final = PendingReason("not ready", (Reason.NODE_NOT_READY,))
 _NOT_ACTIVE: Final = PendingReason("not available for new tasks", (Reason.NODE_NOT_ACTIVE,))
+_REBOOTING: Final = PendingReason("being rebooted", (Reason.NODE_NOT_READY,))
 _CONSTRAINT: Final = PendingReason("scheduling constraints not satisfied", (Reason.UNMET_CONSTRAINT,))
 _PLATFORM: Final = PendingReason("unsupported platform", (Reason.UNSUPPORTED_PLATFORM,))
 
@@ -77,7 +78,7 @@ Filter = Callable[[NodeRequirements, NodeInfo], PendingReason | None]
 
 def accepts_tasks(node: Node) -> bool:
     """Return whether a node is ready and available for new tasks."""
-    return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
+    return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE and not node.is_cordoned
 
 
 def check_ready(_requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:
@@ -85,7 +86,7 @@ def check_ready(_requirements: NodeRequirements, info: NodeInfo) -> PendingReaso
         return _NOT_READY
     if info.node.spec.availability is not Availability.ACTIVE:
         return _NOT_ACTIVE
-    return None
+    return _REBOOTING if info.node.is_cordoned else None
 
 
 def check_capabilities(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:

@@ -390,6 +390,8 @@ def _may_unblock_tasks(change: RowChange[Node]) -> bool:
         return True
     if after.state is not NodeState.READY:
         return before.state is not after.state
+    if before.reboot_step is not after.reboot_step:
+        return True
     return (before.state, before.spec, before.description) != (after.state, after.spec, after.description)
 
 

@@ -78,6 +78,17 @@ class NodeClient:
 
         return NodeReleases(self._stub(upgrades_pb2, "NodeReleases"), self._call)
 
+    async def order_reboot(self, boot_id: str) -> str:
+        """Have the node end this boot without a drain, and return why it refuses, if it does.
+
+        This call is for the leader, and is not a stable API. Use `Nodes.reboot`.
+        """
+        from swarmpy.api.v1 import node_pb2
+
+        request = node_pb2.RebootRequest(boot_id=boot_id)
+        response: node_pb2.RebootResponse = await self._call(self._stub(node_pb2, "Machine").Reboot, request)
+        return response.refusal
+
     def _stub(self, messages: ModuleType, service: str) -> Any:
         return _StubWithMetadata(self._transport.control(messages, service), self._metadata)
 

@@ -83,6 +83,32 @@ class Nodes:
         response = await self._call(self._stub.UpdateNode, request, timeout_s)
         return from_proto(response.node, Node)
 
+    async def check_reboot(
+        self, refs: Sequence[str], *, force: bool = False, timeout_s: float | None = None
+    ) -> Sequence[str]:
+        """Return what rebooting these nodes would interrupt, or raise the error with which `reboot` would refuse."""
+        request = pb.GetRebootImpactRequest(refs=refs, force=force)
+        return tuple((await self._call(self._stub.GetRebootImpact, request, timeout_s)).warnings)
+
+    async def reboot(
+        self, refs: Sequence[str], *, force: bool = False, unlock_key: str = "", timeout_s: float | None = None
+    ) -> None:
+        """Queue nodes, which the managers then drain and reboot one at a time. `Node.reboot` shows the progress.
+
+        Args:
+            force: stop members of a service even while others are missing.
+            unlock_key: required to reboot an autolocked manager.
+        """
+        request = pb.RebootNodesRequest(
+            request_id=self._call.request_id(), refs=refs, force=force, unlock_key=unlock_key
+        )
+        await self._call(self._stub.RebootNodes, request, timeout_s)
+
+    async def cancel_reboots(self, *, timeout_s: float | None = None) -> Sequence[str]:
+        """Cancel all reboots, and return the ids of their nodes. One at the step `rebooting` may still reboot."""
+        request = pb.CancelRebootsRequest(request_id=self._call.request_id())
+        return tuple((await self._call(self._stub.CancelReboots, request, timeout_s)).node_ids)
+
     async def remove(self, ref: str, *, force: bool = False, timeout_s: float | None = None) -> str:
         """Remove a node that is down (any, with `force`) and return its id."""
         request = pb.RemoveNodeRequest(request_id=self._call.request_id(), ref=ref, force=force)

@@ -44,7 +44,7 @@ class Consensus(Model, frozen=True):
     `leader_id` is 0 if there is no leader. `log_full` explains why writes are rejected, `problem` why `members` lack
     the leader's details, and `snapshot_problem` why the log is not being compacted. `failing_loops` names the
     failing control loops of this manager and the leader, separated by commas. `upgrade` summarizes an upgrade that has
-    not ended.
+    not ended, and `reboots` the reboots that are in progress or required.
     """
 
     node_id: str
@@ -67,6 +67,7 @@ class Consensus(Model, frozen=True):
     snapshot_problem: str = ""
     failing_loops: str = ""
     upgrade: str = ""
+    reboots: str = ""
 
     def __post_init__(self) -> None:
         """Also accept the positional arguments of release 0.2.0, which had `snapshot_problem` before `members`."""

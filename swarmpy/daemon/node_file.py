@@ -38,6 +38,10 @@
     [upgrade]
     managed = false                              # `swarm upgrade` skips this node
 
+    [reboot]
+    managed = false                              # `node reboot` refuses this node
+    required-file = "/run/reboot-required"       # exists while the system asks for a reboot
+
     [docker]
     cluster-reads = true                         # workers may read cluster state: see docs/docker-api.md
 
@@ -92,9 +96,11 @@ _SECTIONS: Final = (
     "resources",
     "images",
     "upgrade",
+    "reboot",
 )
 _NETWORK_KEYS: Final = ("publish-driver", "publish-addresses", "address-pools", "data-path-port", "balancer-processes")
 _MAX_BALANCER_PROCESSES: Final = 64
+_REBOOT_REQUIRED_FILE: Final = "/run/reboot-required"
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +151,8 @@ class NodeConfigFile:
     resources: Mapping[str, int | tuple[str, ...]] = field(default_factory=dict)
     image_gc: ImageGc = field(default_factory=ImageGc)
     managed_upgrades: bool = True
+    managed_reboots: bool = True
+    reboot_required_file: str = _REBOOT_REQUIRED_FILE
 
 
 def read_node_file(state_dir: Path) -> NodeConfigFile:
@@ -260,13 +268,22 @@ def parse_node_file(text: str) -> NodeConfigFile:
         cluster_reads=_get_bool("docker", found.get("docker", {}), "cluster-reads"),
         resources=parse_resources(found.get("resources", {})),
         image_gc=_parse_image_gc(found.get("images", {})),
-        managed_upgrades=_parse_managed_upgrades(found.get("upgrade", {})),
+        managed_upgrades=_parse_managed("upgrade", found.get("upgrade", {})),
+        managed_reboots=_parse_managed("reboot", found.get("reboot", {}), "required-file"),
+        reboot_required_file=_parse_required_file(found.get("reboot", {})),
     )
 
 
-def _parse_managed_upgrades(upgrade: Mapping[str, object]) -> bool:
-    _reject_unknown_keys("upgrade", upgrade, ("managed",))
-    return "managed" not in upgrade or _get_bool("upgrade", upgrade, "managed")
+def _parse_managed(name: str, section: Mapping[str, object], *other_keys: str) -> bool:
+    _reject_unknown_keys(name, section, ("managed", *other_keys))
+    return "managed" not in section or _get_bool(name, section, "managed")
+
+
+def _parse_required_file(reboot: Mapping[str, object]) -> str:
+    path = reboot.get("required-file", _REBOOT_REQUIRED_FILE)
+    if not isinstance(path, str) or not path.startswith("/"):
+        raise invalid('reboot.required-file must be an absolute path, such as "/run/reboot-needed"')
+    return path
 
 
 def _parse_image_gc(images: Mapping[str, object]) -> ImageGc:

@@ -1,4 +1,4 @@
-"""Queries to systemd."""
+"""Queries and requests to systemd."""
 
 from __future__ import annotations
 
@@ -22,3 +22,15 @@ def is_machine_shutting_down(environ: Mapping[str, str], timeout_s: float = SYST
     except subprocess.TimeoutExpired:
         return False
     return result.stdout.strip() == "stopping"
+
+
+def reboot(environ: Mapping[str, str]) -> str:
+    """Start a reboot, and return why that failed, if it did. Raises `subprocess.TimeoutExpired` if that is unknown."""
+    systemctl = shutil.which("systemctl", path=environ.get("PATH"))
+    if systemctl is None:
+        return "systemctl is not on the PATH of its swarmpyd"
+    command = [systemctl, "--no-ask-password", "reboot"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
+    if not result.returncode or is_machine_shutting_down(environ):  # the shutdown may have killed the command
+        return ""
+    return f"`systemctl reboot` failed: {' '.join(result.stderr.split())[:300] or f'exit status {result.returncode}'}"

@@ -7,6 +7,7 @@ from typing import Final
 
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.node import Node
+from swarmpy.model.reboot import RebootStep
 from swarmpy.model.release_progress import describe_release, release_stage
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service
@@ -57,7 +58,7 @@ def task_event(task: Task, action: str, message: str, *, service: str, node: str
 
 
 def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:
-    """Yield the events for a node that went down or came up, or whose manager's status changed."""
+    """Yield the events for a node that went down or came up, or whose manager's status or reboot changed."""
 
     def event(action: str, message: str = "") -> NodeEvent:
         return _event("node", action, after.id, at, {"name": after.name}, message)
@@ -69,6 +70,14 @@ def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:
             yield event("reachable" if after.manager.reachable else "unreachable")
         if after.manager.leader and not before.manager.leader:
             yield event("leader")
+    was_open = before.reboot is not None and not before.reboot.is_canceled
+    if after.reboot is not None and not after.reboot.is_canceled:
+        if not was_open or after.reboot.step is not before.reboot_step:
+            # Other messages name services, which not everyone who sees a node's events may see.
+            cause = after.reboot.message if after.reboot.step is RebootStep.FAILED else ""
+            yield event(f"reboot-{after.reboot.step}", cause)
+    elif before.reboot is not None and was_open:
+        yield event("reboot-canceled" if after.boot_id in ("", before.reboot.boot_id) else "reboot-completed")
 
 
 def upgrade_events(before: Upgrade | None, after: Upgrade, at: float) -> Iterator[NodeEvent]:

@@ -139,6 +139,9 @@ ROUTE_TAKEOVER: Final = 8
 UPGRADES: Final = 8
 """Minimum feature level for upgrades that the managers execute."""
 
+REBOOTS: Final = 8
+"""Minimum feature level for reboots that the managers execute."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -36,6 +36,7 @@ class Condition(enum.StrEnum):
     CONTROL_LOOP_FAILED = "control_loop_failed"
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
     UPGRADE_PAUSED = "upgrade_paused"
+    REBOOT_STUCK = "reboot_stuck"
 
 
 class ClusterIssue(Model, frozen=True):

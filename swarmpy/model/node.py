@@ -7,6 +7,7 @@ import msgspec
 
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import Transport
+from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.spec import NO_RESOURCES, Resources
 from swarmpy.model.states import Availability, NodeRole, NodeState
 
@@ -39,6 +40,7 @@ class Capability(enum.StrEnum):
     EDGE: serving routes, which needs HAProxy.
     ROUTE_OPTIONS: the route options of feature level 8, which earlier releases would ignore.
     UPGRADE: the calls with which managers upgrade a node. The node may still decline them.
+    REBOOT: managers may reboot the node.
     """
 
     PROCESS = "process"
@@ -59,6 +61,7 @@ class Capability(enum.StrEnum):
     EDGE = "edge"
     ROUTE_OPTIONS = "route-options"
     UPGRADE = "upgrade"
+    REBOOT = "reboot"
 
 
 class Platform(Model, frozen=True):
@@ -141,6 +144,7 @@ class Node(Model, frozen=True):
 
     The API writes `spec`. The dispatcher writes `description`, `state`, `message`, the addresses, `boot_id`,
     `unserved_ports` and `security`. `user_port_problem` is the reason why a manager does not serve the user port.
+    `reboot` is set from the request for a reboot until its end.
     """
 
     id: str
@@ -159,6 +163,7 @@ class Node(Model, frozen=True):
     unserved_ports: tuple[UnservedPort, ...] = ()
     security: NodeSecurity | None = None
     user_port_problem: str = ""
+    reboot: NodeReboot | None = None
 
     @property
     def role(self) -> NodeRole:
@@ -179,6 +184,30 @@ class Node(Model, frozen=True):
     def status_text(self) -> str:
         """The state as users see it."""
         return "Restarting" if self.is_restarting else self.state.name.title()
+
+    @property
+    def reboot_step(self) -> RebootStep | None:
+        return None if self.reboot is None else self.reboot.step
+
+    @property
+    def is_cordoned(self) -> bool:
+        """Whether a reboot keeps new tasks off the node, whatever its availability."""
+        return self.reboot_step in (RebootStep.DRAINING, RebootStep.STOPPING, RebootStep.REBOOTING)
+
+    @property
+    def is_away_for_reboot(self) -> bool:
+        """Whether the node is expected to be unreachable."""
+        return self.reboot is not None and self.reboot.step is RebootStep.REBOOTING and not self.reboot.is_canceled
+
+    @property
+    def requires_reboot(self) -> bool:
+        """Whether the node's system asks for a reboot, usually after a kernel update."""
+        return REBOOT_REQUIRED in self.description.capabilities
+
+    @property
+    def reboot_text(self) -> str:
+        """The step of the node's reboot as users see it, or else `required` or ""."""
+        return self.reboot.status_text if self.reboot else "required" if self.requires_reboot else ""
 
     @property
     def may_serve_clients(self) -> bool:

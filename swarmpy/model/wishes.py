@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.model.constraints import matches, parse
 from swarmpy.model.node import Capability, Node
+from swarmpy.model.reboot import RebootStep
 from swarmpy.model.spec import Placement
 from swarmpy.model.states import Availability, NodeState
 
@@ -62,7 +63,7 @@ def desired_state_for_node(placement: Placement, node: Node | None, node_id: str
     problem = explain_placement_mismatch(placement, node)
     if problem is not None:
         return DesiredSlot(DesiredSlotState.EMPTY, problem)
-    return LEFT if node.spec.availability is Availability.PAUSE else HELD
+    return LEFT if node.spec.availability is Availability.PAUSE or node.is_cordoned else HELD
 
 
 def desired_node_ids(placement: Placement, nodes: Iterable[Node]) -> set[str]:
@@ -71,6 +72,11 @@ def desired_node_ids(placement: Placement, nodes: Iterable[Node]) -> set[str]:
 
 
 def is_shutting_down(node: Node) -> bool:
+    """Return whether all tasks on a node must stop, at its own request or for its reboot."""
+    return node.reboot_step in (RebootStep.STOPPING, RebootStep.REBOOTING) or reports_shutdown(node)
+
+
+def reports_shutdown(node: Node) -> bool:
     """Return whether a node reports that it can no longer run tasks, because it is leaving or shutting down."""
     return bool(node.description.hostname) and not RUNTIME_CAPABILITIES.intersection(node.description.capabilities)
 

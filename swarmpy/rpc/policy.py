@@ -129,6 +129,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "RotateRoot RotateUnlockKey": Policy(Runs.LEADER, Role.ADMIN, "manage the cluster's keys"),
         "GetNodeImpact": Policy(Runs.READ, Role.ADMIN, "change nodes"),
         "UpdateNode RemoveNode": Policy(Runs.LEADER, Role.ADMIN, "change nodes"),
+        "GetRebootImpact": Policy(Runs.READ, Role.ADMIN, "reboot nodes"),
+        "RebootNodes CancelReboots": Policy(Runs.LEADER, Role.ADMIN, "reboot nodes"),
         "SaveSnapshot": Policy(Runs.READ, Role.ADMIN, "save a snapshot", audit=Audit.CALL),
     },
     "Access": {
@@ -185,6 +187,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "UploadArchive DiscardArchive": _UPGRADE_NODE,
         "StageRelease SwitchRelease PruneReleases": replace(_UPGRADE_NODE, user_port=False),  # the leader calls these
     },
+    "Machine": {"Reboot": replace(_on_node(Role.ADMIN, "reboot nodes"), user_port=False)},  # the leader calls it
     "LocalNode": {
         "Info": replace(_VIEW_NODE, user_port=False),  # the gateway responds to it itself
         "Init Join Leave StopTasks ForceNewCluster Unlock Restore": replace(_CHANGE_NODE, user_port=False),

@@ -119,7 +119,7 @@ def detect_machine(
     first_port = int((proc / "sys/net/ipv4/ip_unprivileged_port_start").read_text())
     if first_port > _FIRST_LOW_PORT and not effective >> _CAP_NET_BIND_SERVICE & 1:
         missing[Capability.LOW_PORTS] = f"swarmpyd does not run as root, so ports below {first_port} cannot be bound"
-    present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED}
+    present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED, Capability.REBOOT}
     if edge:
         present -= {Capability.ROUTE_OPTIONS}
     machine = platform.machine()

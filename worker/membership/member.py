@@ -27,7 +27,7 @@ from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.dns_client import DNS_PORT, NameServer
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER, Counters
-from swarmpy.worker.machine import routes
+from swarmpy.worker.machine import reboot, routes
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.certificate_process import CertificateRequestSubprocess
 from swarmpy.worker.membership.identity_store import IdentityStore
@@ -100,6 +100,7 @@ class ClusterComponents:
         self._route_traffic: Sequence[RouteTraffic] = ()
         self._reported_subnets: frozenset[str] = frozenset()
         self._reported_firewall_problems: tuple[str, ...] = ()
+        self._reported_reboot_status: tuple[str, ...] = ()
         self._role = identity.role
         self.identity = identity
         self.machine = runtime.machine
@@ -181,6 +182,7 @@ class ClusterComponents:
                     group.create_task(self._role_watch.run())
                 group.create_task(self._report_routes())
                 group.create_task(self._report_firewall_problems())
+                group.create_task(self._report_reboot_status())
                 if self._runtime.api is not None:
                     group.create_task(self._runtime.api.attacher.run(self._attachment_client()))
                     group.create_task(self._report_volume_drivers(self._runtime.api.containers.volume_drivers))
@@ -233,8 +235,9 @@ class ClusterComponents:
         if (networks := self._runtime.networks) is not None:
             self._reported_firewall_problems = networks.problems
             description = msgspec.structs.replace(description, firewall_problems=networks.problems)
+        self._reported_reboot_status = status = await self._runtime.rebooter.capabilities()
         if not self._leaving:
-            return description
+            return msgspec.structs.replace(description, capabilities=(*description.capabilities, *status))
         # Connections are still drained while tasks stop, and routes must outlast a reboot.
         serving = (Capability.DATA_PLANE, Capability.EDGE, Capability.ROUTE_OPTIONS)
         kept = tuple(each for each in description.capabilities if each in serving)
@@ -253,6 +256,14 @@ class ClusterComponents:
             await networks.wait_for_check()
             if networks.problems != self._reported_firewall_problems and self.session.connected_to:
                 self.session.resend_description("the machine's firewall has changed")
+
+    async def _report_reboot_status(self) -> None:
+        """Report to the managers when a reboot becomes necessary, or the node opts in or out."""
+        while True:
+            await self._clock.sleep(reboot.CHECK_INTERVAL_S)
+            status = await self._runtime.rebooter.capabilities()
+            if status != self._reported_reboot_status and self.session.connected_to:
+                self.session.resend_description("the machine's reboot status has changed")
 
     async def _report_volumes(self, volumes: VolumeStore) -> None:
         from swarmpy.worker.volume.inventory import report_local_volumes  # only nodes that run containers need it

@@ -758,6 +758,114 @@ class GetNodeImpactResponse(_message.Message):
 Global___GetNodeImpactResponse: _TypeAlias = GetNodeImpactResponse  # noqa: Y015
 
 @_typing.final
+class GetRebootImpactRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REFS_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    force: _builtins.bool
+    @_builtins.property
+    def refs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        refs: _abc.Iterable[_builtins.str] | None = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "refs", b"refs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetRebootImpactRequest: _TypeAlias = GetRebootImpactRequest  # noqa: Y015
+
+@_typing.final
+class RebootNodesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REFS_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    UNLOCK_KEY_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    force: _builtins.bool
+    """stop members of a service even while others are missing"""
+    unlock_key: _builtins.str
+    """required for managers with autolock"""
+    @_builtins.property
+    def refs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        refs: _abc.Iterable[_builtins.str] | None = ...,
+        force: _builtins.bool = ...,
+        unlock_key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "refs", b"refs", "request_id", b"request_id", "unlock_key", b"unlock_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RebootNodesRequest: _TypeAlias = RebootNodesRequest  # noqa: Y015
+
+@_typing.final
+class RebootNodesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RebootNodesResponse: _TypeAlias = RebootNodesResponse  # noqa: Y015
+
+@_typing.final
+class CancelRebootsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelRebootsRequest: _TypeAlias = CancelRebootsRequest  # noqa: Y015
+
+@_typing.final
+class CancelRebootsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        node_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_ids", b"node_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelRebootsResponse: _TypeAlias = CancelRebootsResponse  # noqa: Y015
+
+@_typing.final
 class RemoveNodeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2616,6 +2724,7 @@ class GetConsensusResponse(_message.Message):
     SNAPSHOT_PROBLEM_FIELD_NUMBER: _builtins.int
     FAILING_LOOPS_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
+    REBOOTS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     member_id: _builtins.int
     role: _builtins.str
@@ -2643,6 +2752,8 @@ class GetConsensusResponse(_message.Message):
     """the failing control loops of this manager and the leader, separated by commas"""
     upgrade: _builtins.str
     """a summary of the upgrade that has not ended, if there is one"""
+    reboots: _builtins.str
+    """a summary of the reboots that are in progress or required"""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConsensusMember]: ...
     def __init__(
@@ -2669,10 +2780,11 @@ class GetConsensusResponse(_message.Message):
         snapshot_problem: _builtins.str = ...,
         failing_loops: _builtins.str = ...,
         upgrade: _builtins.str = ...,
+        reboots: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "failing_loops", b"failing_loops", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_addr", b"leader_addr", "leader_id", b"leader_id", "log_bytes", b"log_bytes", "log_full", b"log_full", "log_segments", b"log_segments", "member_id", b"member_id", "members", b"members", "node_id", b"node_id", "problem", b"problem", "role", b"role", "snapshot_bytes", b"snapshot_bytes", "snapshot_index", b"snapshot_index", "snapshot_problem", b"snapshot_problem", "term", b"term", "upgrade", b"upgrade"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "failing_loops", b"failing_loops", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_addr", b"leader_addr", "leader_id", b"leader_id", "log_bytes", b"log_bytes", "log_full", b"log_full", "log_segments", b"log_segments", "member_id", b"member_id", "members", b"members", "node_id", b"node_id", "problem", b"problem", "reboots", b"reboots", "role", b"role", "snapshot_bytes", b"snapshot_bytes", "snapshot_index", b"snapshot_index", "snapshot_problem", b"snapshot_problem", "term", b"term", "upgrade", b"upgrade"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

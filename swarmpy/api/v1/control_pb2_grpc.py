@@ -99,6 +99,21 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.FromString,
                 _registered_method=True)
+        self.GetRebootImpact = channel.unary_unary(
+                '/swarmpy.api.v1.Control/GetRebootImpact',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetRebootImpactRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.FromString,
+                _registered_method=True)
+        self.RebootNodes = channel.unary_unary(
+                '/swarmpy.api.v1.Control/RebootNodes',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesResponse.FromString,
+                _registered_method=True)
+        self.CancelReboots = channel.unary_unary(
+                '/swarmpy.api.v1.Control/CancelReboots',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CancelRebootsRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CancelRebootsResponse.FromString,
+                _registered_method=True)
         self.CreateService = channel.unary_unary(
                 '/swarmpy.api.v1.Control/CreateService',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CreateServiceRequest.SerializeToString,
@@ -370,6 +385,26 @@ class ControlServicer:
     def GetNodeImpact(self, request, context):
         """Returns which data a change or the removal of a node would leave behind, and which services it would stop.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRebootImpact(self, request, context):
+        """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RebootNodes(self, request, context):
+        """Queues nodes for a reboot. The leader drains and reboots one at a time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelReboots(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -687,6 +722,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.GetNodeImpact,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.SerializeToString,
+            ),
+            'GetRebootImpact': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRebootImpact,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetRebootImpactRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.SerializeToString,
+            ),
+            'RebootNodes': grpc.unary_unary_rpc_method_handler(
+                    servicer.RebootNodes,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesResponse.SerializeToString,
+            ),
+            'CancelReboots': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelReboots,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CancelRebootsRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CancelRebootsResponse.SerializeToString,
             ),
             'CreateService': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateService,
@@ -1230,6 +1280,87 @@ class Control:
             '/swarmpy.api.v1.Control/GetNodeImpact',
             swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRebootImpact(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/GetRebootImpact',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetRebootImpactRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RebootNodes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/RebootNodes',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelReboots(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/CancelReboots',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.CancelRebootsRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.CancelRebootsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -50,6 +50,11 @@ class ControlStub:
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]
     GetNodeImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetNodeImpactRequest, _control_pb2.GetNodeImpactResponse]
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
+    GetRebootImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]
+    """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
+    RebootNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RebootNodesRequest, _control_pb2.RebootNodesResponse]
+    """Queues nodes for a reboot. The leader drains and reboots one at a time."""
+    CancelReboots: _grpc.UnaryUnaryMultiCallable[_control_pb2.CancelRebootsRequest, _control_pb2.CancelRebootsResponse]
     CreateService: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]
     GetService: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]
     ListServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]
@@ -126,6 +131,11 @@ class ControlAsyncStub(ControlStub):
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]  # type: ignore[assignment]
     GetNodeImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetNodeImpactRequest, _control_pb2.GetNodeImpactResponse]  # type: ignore[assignment]
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
+    GetRebootImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]  # type: ignore[assignment]
+    """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
+    RebootNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.RebootNodesRequest, _control_pb2.RebootNodesResponse]  # type: ignore[assignment]
+    """Queues nodes for a reboot. The leader drains and reboots one at a time."""
+    CancelReboots: _aio.UnaryUnaryMultiCallable[_control_pb2.CancelRebootsRequest, _control_pb2.CancelRebootsResponse]  # type: ignore[assignment]
     CreateService: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]  # type: ignore[assignment]
     GetService: _aio.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]  # type: ignore[assignment]
     ListServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]  # type: ignore[assignment]
@@ -277,6 +287,29 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.GetNodeImpactResponse, _abc.Awaitable[_control_pb2.GetNodeImpactResponse]]:
         """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
+
+    @_abc_1.abstractmethod
+    def GetRebootImpact(
+        self,
+        request: _control_pb2.GetRebootImpactRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.GetNodeImpactResponse, _abc.Awaitable[_control_pb2.GetNodeImpactResponse]]:
+        """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
+
+    @_abc_1.abstractmethod
+    def RebootNodes(
+        self,
+        request: _control_pb2.RebootNodesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.RebootNodesResponse, _abc.Awaitable[_control_pb2.RebootNodesResponse]]:
+        """Queues nodes for a reboot. The leader drains and reboots one at a time."""
+
+    @_abc_1.abstractmethod
+    def CancelReboots(
+        self,
+        request: _control_pb2.CancelRebootsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.CancelRebootsResponse, _abc.Awaitable[_control_pb2.CancelRebootsResponse]]: ...
 
     @_abc_1.abstractmethod
     def CreateService(

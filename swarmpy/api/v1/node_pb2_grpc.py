@@ -405,6 +405,82 @@ class LocalNode:
             _registered_method=True)
 
 
+class MachineStub:
+    """Served by every node's worker on node.sock, and called by the leader through a tunnel.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.Reboot = channel.unary_unary(
+                '/swarmpy.api.v1.Machine/Reboot',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_node__pb2.RebootRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_node__pb2.RebootResponse.FromString,
+                _registered_method=True)
+
+
+class MachineServicer:
+    """Served by every node's worker on node.sock, and called by the leader through a tunnel.
+    """
+
+    def Reboot(self, request, context):
+        """Starts a reboot, unless the machine is in another boot already. It can therefore be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_MachineServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'Reboot': grpc.unary_unary_rpc_method_handler(
+                    servicer.Reboot,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_node__pb2.RebootRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_node__pb2.RebootResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'swarmpy.api.v1.Machine', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('swarmpy.api.v1.Machine', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class Machine:
+    """Served by every node's worker on node.sock, and called by the leader through a tunnel.
+    """
+
+    @staticmethod
+    def Reboot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Machine/Reboot',
+            swarmpy_dot_api_dot_v1_dot_node__pb2.RebootRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_node__pb2.RebootResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+
 class CAStub:
     """Served on 2377 to holders of a node certificate.
     """

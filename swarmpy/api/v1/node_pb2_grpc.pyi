@@ -132,6 +132,37 @@ class LocalNodeServicer(metaclass=_abc_1.ABCMeta):
 
 def add_LocalNodeServicer_to_server(servicer: LocalNodeServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
+class MachineStub:
+    """Served by every node's worker on node.sock, and called by the leader through a tunnel."""
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> MachineAsyncStub: ...
+    Reboot: _grpc.UnaryUnaryMultiCallable[_node_pb2.RebootRequest, _node_pb2.RebootResponse]
+    """Starts a reboot, unless the machine is in another boot already. It can therefore be repeated."""
+
+@_typing.type_check_only
+class MachineAsyncStub(MachineStub):
+    """Served by every node's worker on node.sock, and called by the leader through a tunnel."""
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Reboot: _aio.UnaryUnaryMultiCallable[_node_pb2.RebootRequest, _node_pb2.RebootResponse]  # type: ignore[assignment]
+    """Starts a reboot, unless the machine is in another boot already. It can therefore be repeated."""
+
+class MachineServicer(metaclass=_abc_1.ABCMeta):
+    """Served by every node's worker on node.sock, and called by the leader through a tunnel."""
+
+    @_abc_1.abstractmethod
+    def Reboot(
+        self,
+        request: _node_pb2.RebootRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_node_pb2.RebootResponse, _abc.Awaitable[_node_pb2.RebootResponse]]:
+        """Starts a reboot, unless the machine is in another boot already. It can therefore be repeated."""
+
+def add_MachineServicer_to_server(servicer: MachineServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
 class CAStub:
     """Served on 2377 to holders of a node certificate."""
 

@@ -3304,6 +3304,7 @@ class Node(_message.Message):
     UNSERVED_PORTS_FIELD_NUMBER: _builtins.int
     SECURITY_FIELD_NUMBER: _builtins.int
     USER_PORT_PROBLEM_FIELD_NUMBER: _builtins.int
+    REBOOT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -3326,6 +3327,10 @@ class Node(_message.Message):
     def unserved_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___UnservedPort]: ...
     @_builtins.property
     def security(self) -> Global___NodeSecurity: ...
+    @_builtins.property
+    def reboot(self) -> Global___NodeReboot:
+        """absent unless a reboot was requested and has not ended"""
+
     def __init__(
         self,
         *,
@@ -3345,14 +3350,81 @@ class Node(_message.Message):
         unserved_ports: _abc.Iterable[Global___UnservedPort] | None = ...,
         security: Global___NodeSecurity | None = ...,
         user_port_problem: _builtins.str = ...,
+        reboot: Global___NodeReboot | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "manager", b"manager", "security", b"security", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "manager", b"manager", "reboot", b"reboot", "security", b"security", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "id", b"id", "manager", b"manager", "message", b"message", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "id", b"id", "manager", b"manager", "message", b"message", "reboot", b"reboot", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class NodeReboot(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ReplicasEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    STEP_FIELD_NUMBER: _builtins.int
+    BOOT_ID_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    IS_FORCED_FIELD_NUMBER: _builtins.int
+    IS_CANCELED_FIELD_NUMBER: _builtins.int
+    step: _builtins.str
+    """empty: queued"""
+    boot_id: _builtins.str
+    """the boot that is to end"""
+    revision: _builtins.int
+    since: _builtins.float
+    """when the step began, Unix time"""
+    message: _builtins.str
+    is_forced: _builtins.bool
+    is_canceled: _builtins.bool
+    @_builtins.property
+    def replicas(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """by service id: ready replicas before the drain"""
+
+    def __init__(
+        self,
+        *,
+        step: _builtins.str = ...,
+        boot_id: _builtins.str = ...,
+        revision: _builtins.int = ...,
+        since: _builtins.float = ...,
+        message: _builtins.str = ...,
+        replicas: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        is_forced: _builtins.bool = ...,
+        is_canceled: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "is_canceled", b"is_canceled", "is_forced", b"is_forced", "message", b"message", "replicas", b"replicas", "revision", b"revision", "since", b"since", "step", b"step"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeReboot: _TypeAlias = NodeReboot  # noqa: Y015
 
 @_typing.final
 class NodeSecurity(_message.Message):

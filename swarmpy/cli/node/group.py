@@ -13,6 +13,7 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.node.hosts import add, uninstall
 from swarmpy.cli.node.pretty import format_node
+from swarmpy.cli.node.reboot import reboot
 from swarmpy.cli.node.stats import stats
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list, show_objects, show_pretty
@@ -51,7 +52,7 @@ def node() -> None:
     """Manage swarm nodes."""
 
 
-for _command in (add, stats, uninstall):
+for _command in (add, reboot, stats, uninstall):
     node.add_command(_command)
 
 
@@ -78,7 +79,8 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
 
     nodes, local_node_id, root_ca = session.run(work)
     rows = [_row(one, local_node_id, root_ca) for one in sorted(nodes, key=lambda n: (natural_sort_key(n.name), n.id))]
-    show_list(session, COLUMNS, rows, format_=format_, quiet=quiet)
+    columns = COLUMNS | {"REBOOT": "Reboot"} if any(one.reboot_text for one in nodes) else COLUMNS
+    show_list(session, columns, rows, format_=format_, quiet=quiet)
 
 
 @node.command()
@@ -256,6 +258,7 @@ def _row(one: Node, local_node_id: str, root_ca: RootCA) -> dict[str, Any]:
         else "Unreachable",
         "EngineVersion": one.description.engine_version,
         "Addr": one.addr,
+        "Reboot": one.reboot_text.capitalize(),
         "TLSStatus": "Unknown" if not one.description.hostname else "Ready" if is_current else "Needs Rotation",
         "Labels": sorted_by_key(one.spec.labels),
     }

@@ -34,6 +34,8 @@ def _lines(node: Node, member: ConsensusMember | None) -> Iterator[str]:
     if node.message:
         yield _line("Message", node.message, 1)
     yield _line("Availability", enum_name(node.spec.availability).title(), 1)
+    if node.reboot_text:
+        yield _line("Reboot", node.reboot_text.capitalize(), 1)
     yield _line("Address", node.addr, 1)
     if node.data_addr and node.data_addr != node.addr:
         yield _line("Data Address", node.data_addr, 1)

@@ -71,6 +71,8 @@ def _summary_fields(found: Consensus) -> list[tuple[str, str]]:
     ]
     if found.upgrade:
         lines.append(("Upgrade", found.upgrade))
+    if found.reboots:
+        lines.append(("Reboots", found.reboots))
     if found.log_full:
         lines.append(("Writes refused", found.log_full))
     if found.snapshot_problem:

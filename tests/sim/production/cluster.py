@@ -19,6 +19,7 @@ from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
+from swarmpy.manager.maintenance.reboot_loop import RebootRunner
 from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
@@ -40,6 +41,7 @@ from tests.sim.production.virtual_time import LoopClock
 from tests.sim.production.worker import TICK_S, Observer, Process, Worker
 from tests.support.api import control_servicer
 from tests.support.cluster import random_source
+from tests.support.raft_group import FakeGroup
 from tests.support.store import put, running_store
 
 MANAGER = "m1"
@@ -53,6 +55,7 @@ class SimulatedCluster:
         self._random_bytes, self._request_ids = random_source(), itertools.count(1)
         self._api_store = GuardedStore(store, (check_roles, check_changes), ())
         self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
+        self.raft = FakeGroup()
         self._term: list[asyncio.Task] = []
 
     async def elect_leader(self) -> None:
@@ -75,11 +78,15 @@ class SimulatedCluster:
             Scheduler(store, clock),
             Orchestrator(store, clock=clock, random_bytes=random_bytes),
             ConstraintEnforcer(store),
+            RebootRunner(store, self.raft, clock, self._order_reboot),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
         )
         work = [*(loop.run() for loop in loops), *(worker.connect(sessions) for worker in self.workers.values())]
         self._term = [self._group.create_task(one) for one in work]
+
+    async def _order_reboot(self, node_id: str, boot_id: str) -> str:
+        return self.workers[node_id].order_reboot(boot_id)
 
     async def stop_leader(self) -> None:
         for task in self._term:
@@ -121,7 +128,7 @@ class SimulatedCluster:
     @property
     def entry_node(self) -> Worker:
         """The node to which clients connect."""
-        return next(worker for worker in self.workers.values() if worker.is_reachable)
+        return next(worker for worker in self.workers.values() if worker.has_session)
 
     def serving(self, name: str) -> list[Process]:
         """Return the ready tasks of a service on reachable nodes."""

@@ -121,6 +121,13 @@ class Operations:
         await self._call(ADMIN, "GetNodeImpact", ref=node.id, spec=spec)
         await self._call(ADMIN, "UpdateNode", node_id=node.id, version=node.version, spec=spec)
 
+    async def reboot(self) -> None:
+        """Queue some nodes for a reboot, or cancel the reboots."""
+        if any(self.cluster.node(name).reboot for name in NODE_NAMES) and self.rng.random() < 0.5:
+            await self._call(ADMIN, "CancelReboots")
+        else:
+            await self._call(ADMIN, "RebootNodes", refs=self.rng.sample(NODE_NAMES, self.rng.randint(1, 3)))
+
     async def acknowledge_data(self) -> None:
         for name in sorted(self.model.left_behind):
             assert await self._call(OPERATOR, "AcknowledgeData", ref=name), "rule 7: the advice cannot be followed"
@@ -128,8 +135,9 @@ class Operations:
 
     async def lose_node(self) -> None:
         """Cut a node off or switch it off until the manager notices, or bring the lost one back."""
-        lost = [worker for worker in self.cluster.workers.values() if not worker.is_reachable]
-        worker, loses_power = lost[0] if lost else self.cluster.workers[self.rng.choice(NODE_NAMES)], self.rng.random()
+        workers = [worker for worker in self.cluster.workers.values() if worker.returns_at is None]
+        lost = [worker for worker in workers if not worker.is_reachable]
+        worker, loses_power = lost[0] if lost else self.rng.choice(workers), self.rng.random()
         self.log.append(f"{worker.name} {'returns' if lost else 'loses power' if loses_power < 0.5 else 'is cut off'}")
         if lost:
             worker.is_reachable = True
@@ -222,6 +230,7 @@ OPERATIONS = {
     Operations.roll_back_to_version: 2,
     Operations.roll_back_stack: 1,
     Operations.drain: 2,
+    Operations.reboot: 2,
     Operations.acknowledge_data: 1,
     Operations.lose_node: 2,
     Operations.change_leader: 1,

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.issues import Condition
-from swarmpy.model.states import NodeState
+from swarmpy.model.states import NodeState, TaskState
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import ADMIN, OFFICE, QUORUM, SERVICE_NAMES, SITE, WEB, LiveSettings, Model
-from tests.sim.production.worker import Process
+from tests.sim.production.worker import Process, Worker
 
 
 class TaskObserver:
@@ -47,6 +47,10 @@ class TaskObserver:
             self._model.violations.append(
                 f"rule 3: member {process.slot} was stopped ({process.reason}) while {sorted(missing)} was missing"
             )
+
+    def rebooting(self, worker: Worker) -> None:
+        if running := [one.version.name for one in worker.processes.values() if one.status.state is TaskState.RUNNING]:
+            self._model.violations.append(f"rule 3: {worker.name} was rebooted while it ran {running}")
 
 
 async def check_rules(cluster: SimulatedCluster, model: Model) -> None:

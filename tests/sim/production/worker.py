@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.node import Capability, NodeDescription
 from swarmpy.model.route import RouteSpec
@@ -65,6 +65,8 @@ class Observer(Protocol):
     def stopping(self, process: Process) -> None:
         """Called before a ready task is stopped on the manager's order."""
 
+    def rebooting(self, worker: Worker) -> None: ...
+
 
 class Worker:
     def __init__(self, name: str, clock: Clock, observer: Observer) -> None:
@@ -74,9 +76,16 @@ class Worker:
         self.endpoints = EndpointTable()
         self.routes: dict[str, tuple[str, RouteSpec]] = {}
         self.is_reachable = True
+        self.boots, self.boot_time_s, self.reboot_refusal = 1, 30.0, ""
+        self.ignores_reboots = self.fails_new_tasks = False
+        self.returns_at: float | None = None
         self._versions: dict[str, ServiceVersion] = {}
         self._outbox: asyncio.Queue[pb.WorkerMessage | None] | None = None
         self._ports, self._sequence = itertools.count(20_000), itertools.count(1)
+
+    @property
+    def has_session(self) -> bool:
+        return self._outbox is not None
 
     async def connect(self, servicer) -> None:
         """Keep a session with one leader, whenever the node is reachable."""
@@ -84,6 +93,7 @@ class Worker:
             if self.is_reachable:
                 self._outbox = outbox = asyncio.Queue()
                 hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.name, data_addr=self.name)
+                hello.boot_id = str(self.boots)
                 hello.description.CopyFrom(to_proto(replace(DESCRIPTION, hostname=self.name)))
                 hello.reports.extend(map(_report, self.processes.values()))
                 self._send(hello=hello)
@@ -96,17 +106,29 @@ class Worker:
         if self._outbox is not None:
             self._outbox.put_nowait(None)
         self._outbox, self.is_reachable = None, False
+        self.boots += loses_power
         for process in self.processes.values():
             if loses_power and not process.status.state.is_stopped:
                 self._set_status(process, state=TaskState.FAILED, ready=False, error="the node restarted")
 
+    def order_reboot(self, boot_id: str) -> str:
+        if not self.is_reachable:
+            raise SwarmError(Code.UNAVAILABLE, "the node is not connected")
+        if boot_id == str(self.boots) and not self.reboot_refusal and not self.ignores_reboots:
+            self._observer.rebooting(self)
+            self.disconnect(loses_power=True)
+            self.returns_at = self._clock.now() + self.boot_time_s
+        return self.reboot_refusal
+
     def tick(self) -> None:
         self._send(heartbeat=pb.Heartbeat())
         now_s = self._clock.now()
+        if self.returns_at is not None and now_s >= self.returns_at:
+            self.returns_at, self.is_reachable = None, True
         for process in self.processes.values():
             if process.status.state is not TaskState.RUNNING or process.status.ready:
                 continue
-            if "crash" in process.image:
+            if "crash" in process.image or self.fails_new_tasks:
                 self._set_status(process, state=TaskState.FAILED, exit_code=1, error="exit code 1")
             elif now_s >= process.status.at + STARTUP_S:
                 self._set_status(process, ready=True, ready_since=now_s)

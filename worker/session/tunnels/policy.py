@@ -1,9 +1,9 @@
 """The calls that managers may make on this node through a tunnel.
 
 The node enforces this, not the manager. Managers may inspect the node, free its disk space and enter service tasks,
-which they created. They may upgrade it, unless it has opted out (`worker/upgrade/servicer.py`). They may not run, enter
-or stop standalone containers, replace images with their own data, or change the node's membership. SECURITY.md has the
-same list for administrators.
+which they created. They may upgrade and reboot it, unless its node.toml has opted out. They may not run, enter or stop
+standalone containers, replace images with their own data, or change the node's membership. SECURITY.md has the same
+list for administrators.
 """
 
 from __future__ import annotations
@@ -105,6 +105,7 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "LocalNetworks/List": None,
     "LocalNetworks/Get": None,
     "LocalNetworks/Remove": None,
+    "Machine/Reboot": None,
     "NodeReleases/UploadArchive": None,
     "NodeReleases/DiscardArchive": None,
     "NodeReleases/StageRelease": None,

@@ -25,6 +25,7 @@ from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
+from swarmpy.model.reboot import NodeReboot
 from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.security.identity import Identity
@@ -58,7 +59,8 @@ def identity(node_id: str = "n1", cluster_id: str = "cluster1") -> Identity:
 
 async def fill(store: Store) -> None:
     await put(store, CLUSTERS, CLUSTER)
-    await put(store, NODES, manager(1), manager(2), manager(3), Node(id="w1", state=NodeState.READY, boot_id="b"))
+    worker = Node(id="w1", state=NodeState.READY, boot_id="b", reboot=NodeReboot(boot_id="b"))
+    await put(store, NODES, manager(1), manager(2), manager(3), worker)
     await put(store, CONFIGS, Config(id="c1", spec=ConfigSpec(name="first", data=b"x")))
     await put(store, CONFIGS, Config(id="c2", spec=ConfigSpec(name="second", data=b"y")))
 
@@ -131,6 +133,7 @@ def check_rows(source: RecoverySource, own: str, others: set[str]) -> None:
     assert status is not None
     assert (status.raft_id, status.addr, status.leader) == (4, ADDR, True)
     assert not [row for row in rows.values() if row.boot_id], "what they have heard of is of another history"
+    assert not [row for row in rows.values() if row.reboot], "a restored state must not reboot nodes again"
     assert all(rows[i].version == rows[i].spec_revision == source.state.revision for i in {own, *others})
 
 

@@ -1,0 +1,306 @@
+"""Planning of the next action in a series of reboots, from the `reboot` field of each node. Pure.
+
+One node at a time leaves the queue, and its field is cleared at the end:
+
+    step        the node's tasks                               the step ends when
+    queued      are untouched                                  no other node is at a later step
+    waiting     are untouched                                  the managers and the services can do without the node
+    draining    move away, unless their data is here           no more can move, and the above still holds
+    stopping    all stop; those with data wait for this node   none is left
+    rebooting                                                  the node reports another boot ID
+    recovering  return                                         the managers and the replicas are back
+
+The scheduler, the orchestrator and the enforcer read the step, so this module touches no task. There is no lock apart
+from the field, so a node that is removed holds up no other. An order names the boot that it ends, so any leader may
+repeat it. A node that refuses or ignores the order is `failed`: it gets its tasks back, and the queue is paused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from swarmpy.manager.alerts.replicas import count_replicas
+from swarmpy.manager.maintenance.plan import HandOver, may_restart
+from swarmpy.manager.membership.group import responsive_members
+from swarmpy.manager.policy.volume_affinity import affinity_of, has_affinity
+from swarmpy.manager.raft.types import RaftStatus
+from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.model.members import has_members, member_names, missing_members
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.reboot import NodeReboot, RebootStep
+from swarmpy.model.release_progress import is_canary, is_retired, release_stage
+from swarmpy.model.service import Service
+from swarmpy.model.states import Availability, NodeState, RestartCondition, UpdateState
+from swarmpy.model.task import Task
+from swarmpy.model.task_counts import count_tasks
+from swarmpy.model.wishes import reports_shutdown
+
+ORDER_TIMEOUT_S: Final = 180.0
+"""How long a node may stay up in its old boot, as seen by one leader, before its reboot has failed."""
+MAX_SETTLE_S: Final = 10.0
+"""A replica counts once it has been ready for its service's monitor period, or for this long."""
+NOT_ALLOWED: Final = (
+    "managers may not reboot it, because systemd does not run its swarmpyd, or its node.toml sets `managed = false` "
+    "under [reboot]"
+)
+
+
+@dataclass(frozen=True)
+class SetReboot:
+    """Store a node's reboot; None ends it."""
+
+    node: Node
+    reboot: NodeReboot | None
+
+
+@dataclass(frozen=True)
+class Order:
+    """Tell a node to end this boot."""
+
+    node: Node
+    reboot: NodeReboot
+
+
+Action: TypeAlias = SetReboot | Order | HandOver
+
+
+def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s: float) -> Action | None:
+    """Return the next action; None if there is only something to wait for.
+
+    Args:
+        raft: the Raft status of this member, which must be the leader.
+        leader_since_s: the Unix time since which it leads. What was stored earlier about a node may be outdated.
+    """
+    reboots = [(node, node.reboot) for node in view.all(NODES) if node.reboot is not None]
+    started = [(node, reboot) for node, reboot in reboots if reboot.step is not RebootStep.QUEUED]
+    for node, reboot in started:
+        if action := _Turn(view, raft, node, reboot, now_s).next_action(leader_since_s):
+            return action
+    queued = [(node, reboot) for node, reboot in reboots if reboot.step is RebootStep.QUEUED]
+    if not queued or any(holds_queue(node, reboot) for node, reboot in started):
+        return None
+    node, reboot = min(queued, key=lambda pair: _rank(pair[0], raft))
+    return SetReboot(node, replace(reboot, step=RebootStep.WAITING, since=now_s))
+
+
+def failed(reboot: NodeReboot, cause: str, now_s: float) -> NodeReboot:
+    return replace(reboot, step=RebootStep.FAILED, message=cause, since=now_s)
+
+
+def canceled(view: StoreView, node: Node, reboot: NodeReboot, now_s: float) -> NodeReboot | None:
+    """Return what remains of a reboot that is canceled. An order that may have been sent cannot be taken back."""
+    if reboot.step is RebootStep.REBOOTING:
+        return replace(reboot, is_canceled=True)
+    if not reboot.has_begun or not any(_waiting_for_data(view, node)):
+        return None
+    return replace(reboot, step=RebootStep.RECOVERING, since=now_s, message="", is_canceled=True)
+
+
+def stays_with_its_data(view: StoreView, task: Task) -> bool:
+    """Return whether a replica stops for its node's reboot, instead of moving."""
+    version = view.get(SERVICE_VERSIONS, task.service_version_id)
+    return bool(task.slot) and version is not None and has_affinity(version)
+
+
+def tasks_by_service(view: StoreView, node: Node) -> list[tuple[Service, list[Task]]]:
+    """Return the services that have tasks meant to run on a node, in order of name, each with those tasks."""
+    found: dict[str, list[Task]] = {}
+    for task in view.find(TASKS, "node_id", node.id):
+        if task.is_wanted and not task.state.is_stopped:
+            found.setdefault(task.service_id, []).append(task)
+    services = filter(None, (view.get(SERVICES, service_id) for service_id in found))
+    return [(service, found[service.id]) for service in sorted(services, key=lambda service: service.name)]
+
+
+def conflicts(view: StoreView, node: Node, reboot: NodeReboot) -> Iterator[str]:
+    """Yield the obstacles to a node's reboot that only an admin can remove."""
+    for service, tasks in tasks_by_service(view, node):
+        staying = [task for task in tasks if stays_with_its_data(view, task)]
+        if staying and node.spec.availability is Availability.PAUSE:
+            yield f"it is paused, so {service.name} could not return to its data there: set its availability to active"
+        members = sorted({task.slot for task in (tasks if reboot.has_begun else staying) if task.is_endpoint})
+        if len(members) > 1 and has_members(service.spec) and not reboot.is_forced:
+            names = member_names(service.name, members)
+            yield f"it has the members {names}, and stopping them together can cost a quorum: pass --force to do that"
+
+
+def holds_queue(node: Node, reboot: NodeReboot) -> bool:
+    """Return whether other maintenance must wait for this reboot."""
+    return not reboot.is_canceled or (reboot.step is RebootStep.REBOOTING and node.state is not NodeState.DOWN)
+
+
+def summarize_reboots(view: StoreView) -> str:
+    """Return one line for people, such as `node2 draining, 3 queued`; empty if no reboot is due."""
+    nodes = sorted((node for node in view.all(NODES) if node.reboot_text), key=lambda node: node.name)
+    parts = [f"{node.name} {node.reboot_text}" for node in nodes if node.reboot_step not in (None, RebootStep.QUEUED)]
+    if queued := sum(node.reboot_step is RebootStep.QUEUED for node in nodes):
+        parts.append(f"{queued} queued")
+    if required := sum(node.reboot is None for node in nodes):
+        parts.append(f"{required} required (run `swarmpy node reboot --required`)")
+    return ", ".join(parts)
+
+
+def _rank(node: Node, raft: RaftStatus) -> tuple[bool, bool, bool, str]:
+    """Order the workers first, since they risk least, and the leader last, so that leadership changes only once."""
+    is_leader = node.manager is not None and node.manager.raft_id == raft.member_id
+    return node.state is NodeState.DOWN, node.manager is not None, is_leader, node.name
+
+
+def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
+    """Yield the replicas that only the reboot may be keeping from starting elsewhere, without their data."""
+    for name in sorted({claim.service for claim in view.find(VOLUME_CLAIMS, "node_id", node.id)}):
+        for service in view.find(SERVICES, "name", name):
+            for task in view.find(TASKS, "service_id", service.id):
+                is_placed = task.node_id and (task.node_id != node.id or node.state is not NodeState.DOWN)
+                if task.is_wanted and not is_placed:
+                    binding = affinity_of(view, task).binding
+                    if binding and binding[0].node_id == node.id:
+                        yield f"{service.name}.{task.slot}"
+
+
+@dataclass(frozen=True)
+class _Turn:
+    """The decisions about one node that has left the queue."""
+
+    view: StoreView
+    raft: RaftStatus
+    node: Node
+    reboot: NodeReboot
+    now_s: float
+
+    def next_action(self, leader_since_s: float) -> Action | None:
+        node, step = self.node, self.reboot.step
+        if step is RebootStep.RECOVERING:
+            return self._proceed(None, self._unrecovered())
+        if node.boot_id != self.reboot.boot_id:  # by our order or not, it has rebooted
+            return self._proceed(RebootStep.RECOVERING)
+        if step is RebootStep.FAILED:
+            return None
+        if node.state is not NodeState.READY or reports_shutdown(node):
+            is_skipped = step is RebootStep.WAITING and node.state is NodeState.DOWN and node.manager is None
+            return self._proceed(None, () if is_skipped else [f"waits for the node to come back{self._unlock_hint()}"])
+        if step is RebootStep.REBOOTING:
+            return self._order(leader_since_s)
+        if Capability.REBOOT not in node.description.capabilities:
+            return SetReboot(node, failed(self.reboot, NOT_ALLOWED, self.now_s))
+        if step is RebootStep.WAITING:
+            return self._proceed(RebootStep.DRAINING, self._risks(), self._updates())
+        if step is RebootStep.DRAINING:
+            return self._hand_over() or self._proceed(RebootStep.STOPPING, self._moves(), self._risks())
+        count = sum(task.occupies_node for task in self.view.find(TASKS, "node_id", node.id))
+        return self._proceed(RebootStep.REBOOTING, ["waits for its tasks to stop"] if count else ())
+
+    def _unlock_hint(self) -> str:
+        is_locked = self.node.manager is not None and cluster_spec(self.view).autolock
+        return ", and for `swarmpy swarm unlock` on it" if is_locked else ""
+
+    def _proceed(self, step: RebootStep | None, *obstacles: Iterable[str]) -> SetReboot | None:
+        """Take the next step (None: end the reboot), or else record the first obstacle."""
+        reboot = self.reboot
+        if message := next((one for kind in obstacles for one in kind), ""):
+            return None if message == reboot.message else SetReboot(self.node, replace(reboot, message=message))
+        if step is RebootStep.DRAINING:
+            reboot = replace(reboot, replicas=self._replicas_before())
+        return SetReboot(self.node, None if step is None else replace(reboot, step=step, since=self.now_s, message=""))
+
+    def _order(self, leader_since_s: float) -> Action | None:
+        node, reboot = self.node, self.reboot
+        is_safe = may_restart(node, self.raft)
+        if self.now_s >= max(reboot.since, node.updated_at, leader_since_s) + ORDER_TIMEOUT_S:
+            if reboot.is_canceled:
+                return self._proceed(RebootStep.RECOVERING)
+            cause = "see `journalctl -u swarmpyd` there" if is_safe else "the other managers need it for their quorum"
+            return SetReboot(
+                node, failed(reboot, f"it did not reboot within {ORDER_TIMEOUT_S:g} s: {cause}", self.now_s)
+            )
+        return None if reboot.is_canceled or not is_safe else self._hand_over() or Order(node, reboot)
+
+    def _hand_over(self) -> HandOver | None:
+        manager, raft = self.node.manager, self.raft
+        is_leader = manager is not None and manager.raft_id == raft.member_id
+        return HandOver() if is_leader and len(responsive_members(raft) & set(raft.conf.voters)) > 1 else None
+
+    def _risks(self) -> Iterator[str]:
+        """Yield the reasons why the cluster cannot do without the node now."""
+        yield from self._missing_managers()
+        yield from (f"waits because {one}" for one in conflicts(self.view, self.node, self.reboot))
+        for service, tasks in tasks_by_service(self.view, self.node):
+            here = {task.slot for task in tasks if task.is_endpoint}
+            if here and has_members(service.spec) and not self.reboot.is_forced:
+                missing = missing_members(service, self._tasks(service), self._is_settled) - here
+                if missing:
+                    yield (
+                        f"waits for {member_names(service.name, sorted(missing))} to be ready before it stops "
+                        f"{member_names(service.name, sorted(here))}; to continue anyway, which can cost a quorum, "
+                        "reboot with --force"
+                    )
+
+    def _missing_managers(self) -> Iterator[str]:
+        responsive = responsive_members(self.raft)
+        for node in sorted(self.view.find(NODES, "group", MANAGERS), key=lambda node: node.name):
+            if node.manager is not None and (node.manager.raft_id not in responsive or node.state is NodeState.DOWN):
+                yield f"waits for manager {node.name} to be reachable"
+
+    def _updates(self) -> Iterator[str]:
+        """Yield the updates that a drain could make fail. One that waits for a person could take days."""
+        for service, _ in tasks_by_service(self.view, self.node):
+            is_rolling = service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+            if is_rolling and not release_stage(service).is_gated:
+                yield f"waits for the update of {service.name} to end"
+
+    def _moves(self) -> Iterator[str]:
+        """Yield the services that are still moving away. A task whose successor finds no node has to stay."""
+        for service, tasks in tasks_by_service(self.view, self.node):
+            for task in tasks:
+                if task.slot and not stays_with_its_data(self.view, task):
+                    slot = self.view.find(TASKS, "place", task.place_key)
+                    if not any(one.is_wanted and one.pending_reason and not one.node_id for one in slot):
+                        yield f"waits for {service.name} to be ready on other nodes"
+
+    def _unrecovered(self) -> Iterator[str]:
+        yield from (f"waits for {name} to return to its data" for name in _waiting_for_data(self.view, self.node))
+        if self.reboot.is_canceled:
+            return
+        if self.node.state is not NodeState.READY:
+            yield "waits for the node to come back"
+        yield from self._missing_managers()
+        for service_id, before in self.reboot.replicas.items():
+            if (service := self.view.get(SERVICES, service_id)) is not None:
+                ready = {task.place for task in self._own_tasks(service) if self._is_settled(task)}
+                if len(ready) < min(before, self._desired(service)):
+                    yield f"waits for the replicas of {service.name} to be ready"
+
+    def _replicas_before(self) -> dict[str, int]:
+        """Count what must come back. Replicas that were not ready before the reboot do not hold up the next one."""
+        return {
+            service.id: len({task.place for task in self._own_tasks(service) if self._is_settled(task, at_once=True)})
+            for service, _ in tasks_by_service(self.view, self.node)
+            if not service.spec.mode.kind.is_job and service.spec.restart.condition is not RestartCondition.NONE
+        }
+
+    def _desired(self, service: Service) -> int:
+        view, tasks = self.view, self._tasks(service)
+        if service.spec.mode.kind.is_global:
+            return count_tasks(
+                service, tasks, lambda node_id: view.get(NODES, node_id), lambda: view.all(NODES)
+            ).desired
+        return count_replicas(service, tasks, (), self.now_s).desired
+
+    def _tasks(self, service: Service) -> Sequence[Task]:
+        return list(self.view.find(TASKS, "service_id", service.id))
+
+    def _own_tasks(self, service: Service) -> Iterator[Task]:
+        return (task for task in self._tasks(service) if not is_canary(service, task) and not is_retired(service, task))
+
+    def _is_settled(self, task: Task, *, at_once: bool = False) -> bool:
+        """Return whether a task is ready, and that is neither a moment in a crash loop nor an outdated status."""
+        node, service = self.view.get(NODES, task.node_id), self.view.get(SERVICES, task.service_id)
+        if not task.is_endpoint or service is None or node is None or node.state is NodeState.DOWN:
+            return False
+        settle_s = 0.0 if at_once else min(service.spec.update.monitor_s, MAX_SETTLE_S)
+        return all(abs(self.now_s - at) >= settle_s for at in (task.ready_since, node.updated_at))  # clocks may differ

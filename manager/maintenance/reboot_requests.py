@@ -1,0 +1,110 @@
+"""The checks before nodes are queued for a reboot, and the warnings about what it will interrupt. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.errors import precondition
+from swarmpy.manager.maintenance import reboot_plan
+from swarmpy.manager.maintenance.requests import manager_problem, summarize
+from swarmpy.manager.policy.data_moves import bounded, has_no_other_node
+from swarmpy.manager.store.tables import MANAGERS, NODES, TASKS, UPGRADES
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model import features
+from swarmpy.model.mounts import local_mounts, writable_mounts
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.reboot import NodeReboot, RebootStep
+from swarmpy.model.service import Service
+from swarmpy.model.states import NodeState, RestartCondition, UpdateOrder
+from swarmpy.model.task import Task
+from swarmpy.model.upgrade import UPGRADE_ID, version_key
+
+
+def check(view: StoreView, nodes: Sequence[Node], *, force: bool) -> None:
+    """Raise FAILED_PRECONDITION unless all these nodes can be queued."""
+    require_feature_level(get_cluster(view), "reboots", features.REBOOTS)
+    if (upgrade := view.get(UPGRADES, UPGRADE_ID)) is not None and not upgrade.has_ended:
+        raise precondition(
+            f"the upgrade to {upgrade.release_version} has not ended: see `swarmpy swarm upgrade`, and end it with "
+            "--finalize or --rollback before you reboot nodes"
+        )
+    new = [node for node in nodes if _starts_over(node)]
+    problems = [f"node {node.name} cannot be rebooted: {why}" for node in new if (why := _problem(view, node, force))]
+    if new:
+        managers = (node for node in view.find(NODES, "group", MANAGERS) if not node.is_away_for_reboot)
+        problems += filter(None, map(manager_problem, managers))
+    if problems:
+        raise precondition(summarize(problems))
+
+
+def queued(node: Node, revision: int, now_s: float, *, force: bool) -> NodeReboot:
+    """Return a node's reboot after a request. A reboot in progress continues, and is not repeated."""
+    if node.reboot is not None and not _starts_over(node):
+        return replace(node.reboot, is_forced=node.reboot.is_forced or force, is_canceled=False)
+    return NodeReboot(boot_id=node.boot_id, revision=revision, since=now_s, is_forced=force)
+
+
+def warnings(view: StoreView, nodes: Sequence[Node]) -> list[str]:
+    """Return what the reboots of these nodes will interrupt, as far as the present placement shows."""
+    found = list(_manager_warnings(view, nodes))
+    for node in sorted(nodes, key=lambda node: node.name):
+        for service, tasks in reboot_plan.tasks_by_service(view, node):
+            found.append(_interruption(view, node, service, tasks))
+    return bounded(list(dict.fromkeys(filter(None, found))))
+
+
+def _starts_over(node: Node) -> bool:
+    reboot = node.reboot
+    if reboot is None or reboot.step is RebootStep.FAILED:
+        return True
+    return reboot.is_canceled and reboot.step is RebootStep.RECOVERING
+
+
+def _problem(view: StoreView, node: Node, force: bool) -> str:
+    description = node.description
+    if node.state is NodeState.DOWN or not node.boot_id:
+        return "it is down"
+    if Capability.REBOOT in description.capabilities:
+        return next(reboot_plan.conflicts(view, node, NodeReboot(is_forced=force)), "")
+    if version_key(description.engine_version) < (0, 4):
+        return f"it runs release {description.engine_version}: upgrade it, or drain and reboot it by hand"
+    return f"{reboot_plan.NOT_ALLOWED}: drain and reboot it by hand"
+
+
+def _manager_warnings(view: StoreView, nodes: Sequence[Node]) -> Iterator[str]:
+    if not any(node.manager is not None for node in nodes):
+        return
+    if (count := view.count(NODES, "group", MANAGERS)) < 3:
+        yield (
+            f"with {'one manager' if count == 1 else 'two managers'}, the swarm has no leader while a manager reboots: "
+            "tasks on other nodes keep running, but commands fail and failed tasks are not replaced"
+        )
+    if get_cluster(view).spec.autolock:
+        yield "each manager will be locked after its reboot, and the reboots wait for `swarmpy swarm unlock` on it"
+
+
+def _interruption(view: StoreView, node: Node, service: Service, tasks: Sequence[Task]) -> str:
+    """Return how a node's reboot interrupts a service with these tasks on it; empty if they move without a gap."""
+    name, spec = service.name, service.spec
+    if spec.restart.condition is RestartCondition.NONE:
+        return f"{name} will stop on node {node.name}, and its restart condition does not let it start again"
+    if spec.mode.kind.is_job:
+        return f"job {name} will be interrupted on node {node.name}, and those tasks will start over"
+    if spec.mode.kind.is_global:
+        return f"global service {name} will be down on each node while that node reboots"
+    others = [task for task in view.find(TASKS, "service_id", service.id) if task.node_id != node.id]
+    subject = (
+        f"{name} will lack {len(tasks)} of its replicas"
+        if any(t.is_endpoint for t in others)
+        else f"{name} will be down"
+    )
+    if any(reboot_plan.stays_with_its_data(view, task) for task in tasks):
+        source = next((f" ({mount.source})" for mount in local_mounts(spec.task)), "")
+        return f"{subject} while node {node.name} reboots, because its data{source} is there"
+    if has_no_other_node(view, service, node):
+        return f"{subject} while node {node.name} reboots, because no other node can take it"
+    if writable_mounts(spec.task) and spec.update.order is UpdateOrder.STOP_FIRST:
+        return f"{subject} while it moves off node {node.name}, because it must stop first to release its volume"
+    return ""

@@ -1,0 +1,178 @@
+"""`swarmpy node reboot`: queues nodes for a reboot, which the managers execute, and follows the progress."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from swarmpy.cli.batch import confirm
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.output.formats import show_list
+from swarmpy.cli.session import Session
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.reboot import MAX_NODES, RebootStep
+from swarmpy.model.states import NodeState
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+POLL_INTERVAL_S: Final = 0.5
+UNREACHABLE_TIMEOUT_S: Final = 900.0
+"""How long the command waits for its manager, which may be rebooting too."""
+COLUMNS: Final = {"NODE": "Node", "REBOOT": "Reboot", "MESSAGE": "Message"}
+EPILOG: Final = """\b
+Examples:
+  swarmpy node reboot --required
+  swarmpy node reboot node2 node3
+  swarmpy node reboot                        show the progress
+"""
+
+
+@click.command(epilog=EPILOG)
+@click.argument("refs", metavar="[NODE...]", nargs=-1)
+@click.option("--cancel", is_flag=True, help="Cancel the reboots that have not happened yet.")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of following the progress.")
+@click.option("--force", is_flag=True, help="Stop members of a service even while others are missing.")
+@click.option("--required", is_flag=True, help="Reboot the nodes whose system asks for it.")
+@click.option("-y", "--yes", is_flag=True, help="Do not prompt for confirmation.")
+@click.pass_obj
+def reboot(session: Session, /, refs: Sequence[str], cancel: bool, required: bool, **flags: bool) -> int:
+    """Drain and reboot nodes, one at a time.
+
+    Lists what will be interrupted, and asks first. The managers run the reboots, so they continue if this command is
+    interrupted. Without arguments, show the nodes that need a reboot or are being rebooted.
+    """
+    if bool(refs) + cancel + required > 1:
+        raise usage_error("pass only one of NODE, --cancel and --required")
+    if not (refs or required):
+        if any(flags.values()):
+            raise usage_error("--detach, --force and --yes need NODE or --required")
+        session.run(lambda client: _cancel(session, client) if cancel else _show(session, client))
+        return 0
+    nodes, skipped = session.run(lambda client: _select(session, client, refs))
+    if not nodes:
+        session.echo("No node was rebooted." if skipped else "No node requires a reboot.")
+        return int(skipped)
+    if not _start(session, nodes, force=flags["force"], asks=not flags["yes"]):
+        session.echo("No node was rebooted.")
+        return 1
+    if not flags["detach"]:
+        session.run(lambda client: _follow(session, client, nodes))
+    return int(skipped)
+
+
+async def _select(session: Session, client: Client, refs: Sequence[str]) -> tuple[list[Node], bool]:
+    """Return the named nodes or else those that require a reboot, and whether any of the latter had to be left out."""
+    if refs:
+        named = [await client.nodes.get((await client.node.info()).node_id if ref == "self" else ref) for ref in refs]
+        return list({node.id: node for node in named}.values()), False
+    nodes, skipped = [], False
+    for node in sorted(await client.nodes.list(), key=lambda node: node.name):
+        if not node.requires_reboot:
+            continue
+        if node.reboot or (node.state is not NodeState.DOWN and Capability.REBOOT in node.description.capabilities):
+            nodes.append(node)
+        else:
+            why = "it is down" if node.state is NodeState.DOWN else "managers may not reboot it, so do that by hand"
+            session.warn(f"Warning: node {node.name} requires a reboot, but is skipped: {why}")
+            skipped = True
+    return nodes, skipped
+
+
+def _start(session: Session, nodes: Sequence[Node], *, force: bool, asks: bool) -> bool:
+    from swarmpy.cli.swarm.unlock import read_unlock_key
+
+    ids = [node.id for node in nodes]
+    warnings = session.run(lambda client: client.nodes.check_reboot(ids, force=force))
+    lines = [f"These nodes will be rebooted, one at a time: {', '.join(node.name for node in nodes)}"]
+    lines += [f"  - {warning}" for warning in warnings] or ["Their tasks move to other nodes first."]
+    if not asks:
+        session.echo("\n".join(lines))
+    elif not confirm(session, "\n".join(lines)):
+        return False
+    has_manager = any(node.manager is not None for node in nodes)
+    needs_key = has_manager and session.run(lambda client: client.cluster.get()).cluster.spec.autolock
+    unlock_key = read_unlock_key(session) if needs_key else ""
+
+    async def queue(client: Client) -> None:
+        for first in range(0, len(ids), MAX_NODES):
+            await client.nodes.reboot(ids[first : first + MAX_NODES], force=force, unlock_key=unlock_key)
+
+    session.run(queue)
+    session.echo("The managers continue if you press Ctrl-C. To stop them, run `swarmpy node reboot --cancel`.")
+    return True
+
+
+async def _follow(session: Session, client: Client, nodes: Sequence[Node]) -> None:
+    """Print each node's steps until all reboots have ended. Raises FAILED_PRECONDITION unless all have succeeded."""
+    import asyncio
+    import time
+
+    pending, missed = {node.id: node for node in nodes}, list[str]()
+    shown = {node.id: RebootStep.QUEUED.value for node in nodes}
+    seen_at_s = time.monotonic()
+    while pending:
+        await asyncio.sleep(POLL_INTERVAL_S)
+        try:
+            latest = {node.id: node for node in await client.nodes.list()}
+        except SwarmError as error:
+            if error.code is Code.PERMISSION_DENIED or time.monotonic() > seen_at_s + UNREACHABLE_TIMEOUT_S:
+                raise
+            session.warn_once(f"Waiting for a manager: {error.message}")
+            continue
+        seen_at_s = time.monotonic()
+        for before in list(pending.values()):
+            text, is_rebooted = _progress(before, latest.get(before.id))
+            if shown[before.id] != text:
+                session.echo(f"{before.name}: {text}")
+            shown[before.id] = text
+            if is_rebooted is not None:
+                del pending[before.id]
+                missed += [] if is_rebooted else [before.name]
+        if failed := next((node for node in latest.values() if node.reboot_step is RebootStep.FAILED), None):
+            raise precondition(
+                f"the reboot of node {failed.name} failed, so the others are paused: retry with "
+                f"`swarmpy node reboot {failed.name}`, or run `swarmpy node reboot --cancel`"
+            )
+    if missed:
+        raise precondition(f"the reboot of these nodes was not completed: {', '.join(missed)}")
+
+
+def _progress(before: Node, node: Node | None) -> tuple[str, bool | None]:
+    """Return a node's progress as text, and whether it was rebooted; None if that is still open."""
+    if node is None:
+        return "removed from the swarm", False
+    if node.reboot is not None and not node.reboot.is_canceled:
+        return ": ".join(filter(None, (node.reboot.step, node.reboot.message))), None
+    old_boot_id = before.reboot.boot_id if before.reboot and not before.reboot.is_canceled else before.boot_id
+    if node.boot_id not in ("", old_boot_id):
+        return "rebooted", True
+    return "skipped, because it is down" if node.state is NodeState.DOWN and not node.reboot else "canceled", False
+
+
+async def _cancel(session: Session, client: Client) -> None:
+    canceled = await client.nodes.cancel_reboots()
+    if not canceled:
+        session.echo("No reboot is in progress.")
+    for node in sorted(await client.nodes.list(), key=lambda node: node.name):
+        if node.id not in canceled:
+            continue
+        if node.reboot_step is RebootStep.REBOOTING:
+            session.echo(f"{node.name}: may be rebooting already; replicas with data there keep waiting for it")
+        else:
+            session.echo(f"{node.name}: canceled")
+
+
+async def _show(session: Session, client: Client) -> None:
+    nodes = sorted((node for node in await client.nodes.list() if node.reboot_text), key=lambda node: node.name)
+    if not nodes:
+        session.echo("No node requires a reboot, and no reboot is in progress.")
+        return
+    rows = [
+        {"Node": node.name, "Reboot": node.reboot_text, "Message": node.reboot.message if node.reboot else ""}
+        for node in nodes
+    ]
+    show_list(session, COLUMNS, rows, format_="table", quiet=False)

@@ -1,0 +1,53 @@
+"""A node's planned reboot. `manager/maintenance/reboot_plan.py` explains the steps."""
+
+import enum
+from typing import Final
+
+from swarmpy.model.base import Model
+
+REBOOT_REQUIRED: Final = "reboot-required"
+"""Listed with a node's capabilities while its system asks for a reboot. Managers of every release store those."""
+MAX_NODES: Final = 100
+"""How many nodes one request may queue, so that it fits in a transaction."""
+
+
+class RebootStep(enum.StrEnum):
+    QUEUED = "queued"
+    WAITING = "waiting"
+    DRAINING = "draining"
+    STOPPING = "stopping"
+    REBOOTING = "rebooting"
+    RECOVERING = "recovering"
+    FAILED = "failed"
+
+
+class NodeReboot(Model, frozen=True):
+    """The progress of one node's reboot. The API queues and cancels it, and the leader's `reboots` loop advances it.
+
+    Attributes:
+        boot_id: the boot that is to end.
+        revision: the store revision of the request.
+        since: the Unix time at which the step began.
+        message: what the step waits for, or why the reboot has failed.
+        replicas: by service id, the number of ready replicas before the drain.
+        is_forced: members are stopped even while others are missing.
+        is_canceled: no order is sent any more. The reboot stays only so that replicas keep waiting for their data.
+    """
+
+    step: RebootStep = RebootStep.QUEUED
+    boot_id: str = ""
+    revision: int = 0
+    since: float = 0.0
+    message: str = ""
+    replicas: dict[str, int] = {}
+    is_forced: bool = False
+    is_canceled: bool = False
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the node's tasks may have been affected. If so, replicas with data on the node wait for it."""
+        return self.step not in (RebootStep.QUEUED, RebootStep.WAITING)
+
+    @property
+    def status_text(self) -> str:
+        return f"{self.step} (canceled)" if self.is_canceled else self.step.value
