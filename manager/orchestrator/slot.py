@@ -143,12 +143,7 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
             leaving = context.disposition(task) is NodeEffectOnTask.LEAVING
             plan.stop(task, context.eviction_reason(task) if leaving else f"replaced by task {head.id}")
         return [head]
-    returned = [
-        t
-        for t in older
-        if t.is_endpoint and context.disposition(t) is NodeEffectOnTask.STAYS and not context.is_outdated(t)
-    ]
-    if returned:
+    if returned := [task for task in older if task.is_endpoint and not _needs_successor(context, task, head)]:
         keep = returned[-1]
         for task in wanted_tasks:
             if task is not keep:
@@ -174,6 +169,14 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
             if is_urgent:
                 plan.wake(context.deadline(head.created_at, HANDOVER_TIMEOUT_S))
     return [*kept, head]
+
+
+def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
+    """Return whether a handover still has a purpose. While an update is paused, the head may be just as outdated."""
+    if context.disposition(task) is not NodeEffectOnTask.STAYS:
+        return True
+    is_same = head.spec_version == task.spec_version and not context.is_moving(task)
+    return context.is_outdated(task) and not (is_same and context.fits_placement(task.node_id))
 
 
 def _must_stop_first(context: ServiceContext, older: Sequence[Task]) -> bool:

@@ -201,6 +201,17 @@ async def test_a_held_member_keeps_its_task_if_the_drain_is_undone():
         assert (swarm.running("db")[0], waiting(swarm)) == (first, None)
 
 
+async def test_a_held_member_keeps_its_task_if_the_drain_is_undone_during_a_paused_update():
+    async with three_members() as swarm:
+        script(swarm, TaskBehavior.FAIL, lambda task: task.spec_version == 2)
+        await swarm.deploy(members("db:2"))
+        assert swarm.service("db").update_status.state is UpdateState.PAUSED
+        serving = swarm.running("db")
+        for availability in (Availability.DRAIN, Availability.ACTIVE):
+            await swarm.set_node(serving[0].node_id, availability=availability)
+        assert (swarm.running("db"), waiting(swarm)) == (serving, None)
+
+
 async def test_a_node_that_returns_gets_time_to_report_that_its_member_has_died():
     async with three_members() as swarm:
         await swarm.set_node("c", state=NodeState.DOWN)
