@@ -126,6 +126,7 @@ async def test_a_single_manager_reports_a_refusal_and_reboots_itself_on_retry(tm
         assert "with one manager, the swarm has no leader" in printed
         assert "node1: failed: `systemctl reboot` failed: Operation inhibited" in printed
         assert "Operation inhibited" in await reboot(node)
+        await node.cli("swarm", "snapshot", "save", snapshot := str(tmp_path / "during.snap"))
         assert "node1: canceled" in await reboot(node, "--cancel")
 
         (cluster.machine(node) / "inhibited").unlink()
@@ -135,3 +136,14 @@ async def test_a_single_manager_reports_a_refusal_and_reboots_itself_on_retry(tm
         assert "managed = false" in await node.client.on_node("node1").order_reboot("boot-1")
         assert not (cluster.machine(node) / "ordered").exists()
         assert cluster.rebooted == ["node1"]
+
+        await node.cli("swarm", "leave", "--force")
+        await node.cli("swarm", "snapshot", "restore", snapshot)
+        assert "no reboot is in progress" in await reboot(node)
+
+
+async def test_two_managers_reboot_although_each_reboot_costs_the_quorum(tmp_path: Path) -> None:
+    async with machines(tmp_path, False, False, managers=2) as cluster:
+        printed = await reboot(cluster.manager, "--yes", "node1", "node2")
+        assert "with two managers, the swarm has no leader" in printed
+        assert sorted(cluster.rebooted) == ["node1", "node2"]

@@ -169,6 +169,8 @@ class Operations:
         before = self.cluster.service(WEB).spec
         if caller is DEPLOYER and not before.task.placement.constraints:
             caller = ADMIN  # the deployer's first change moves the tasks off the managers, which makes it a version
+        if "crash" in before.task.container.image and shop.METRICS_PORT in live.published ^ self.model.live.published:
+            return  # the change would be a version that fails, and its automatic rollback rightly takes it back
         if await self._update(caller, live.applied_to(before)):
             self.model.live = live
 

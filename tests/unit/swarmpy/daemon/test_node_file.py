@@ -91,6 +91,8 @@ def test_all_settings_are_parsed(tmp_path: Path) -> None:
         ("[containers]\nallow-privileged = 'yes'", "must be true or false"),
         ("[containers]\nallow-devices = '/dev/fuse'", "must be a list of paths"),
         ("[containers]\nallow-devices = ['fuse']", "an absolute path such as /dev/fuse, not 'fuse'"),
+        ("[reboot]\nmanaged = 'no'", "managed must be true or false"),
+        ("[reboot]\nrequired-file = 'flag'", "required-file must be an absolute path"),
         ("[docker]\nsocket = ''", "unknown key 'socket'; the valid keys are sockets, cluster-reads"),
         ("[docker]\nsockets = '/d.sock'", "each socket must start with its own"),
         ("[[docker.sockets]]\npath = 'd.sock'", "must be absolute"),

@@ -26,12 +26,13 @@ from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.job import Run, ScheduleStatus
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.node import Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
 from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.states import ModeKind, MountType, TaskState, UpdateState
+from swarmpy.model.states import ModeKind, MountType, NodeState, TaskState, UpdateState
 from swarmpy.model.stats import NodeStats, RouteStats, ServiceStats, StatsPoint, Usage
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import NodeVerdict
@@ -289,6 +290,14 @@ async def test_commands_use_the_id_of_a_node_whose_name_is_ambiguous():
     async with dashboard(client) as (http, _, _):
         assert "--availability drain n2" in (await get(http, "/nodes/n2")).text
         assert "--availability drain single" in (await get(http, "/nodes/n3")).text
+
+
+async def test_a_rebooting_node_is_not_shown_as_down():
+    away = Node("n1", state=NodeState.DOWN, reboot=NodeReboot(RebootStep.REBOOTING))
+    due = Node("n2", state=NodeState.READY, description=NodeDescription("due", capabilities=(REBOOT_REQUIRED,)))
+    async with dashboard(FakeClient(away, due)) as (http, _, _):
+        page = (await get(http, "/nodes")).text
+    assert ("Rebooting" in page, "Down" in page, "reboot required" in page) == (True, False, True)
 
 
 def test_chart_leaves_a_gap_for_unknown_values():
