@@ -101,6 +101,7 @@ async def test_required_nodes_reboot_in_turn_with_the_leader_last(tmp_path: Path
             process_spec("web", *command, replicas=4, update=UpdateConfig(monitor_s=0.1))
         )
         await wait_for_tasks(cluster, "web", 4)
+        await cluster.client.users.create("ann")  # starts the audit log
         node = cluster.manager
         assert (await node.cli("node", "ls")).out.count("Required") == 2
         assert "2 required" in (await node.cli("swarm", "status")).out
