@@ -20,6 +20,7 @@ import os
 
 from swarmpy.daemon.state import sync_directory
 
+WATCHDOG_MODULE = "swarmpy.daemon.watchdog"
 FAILURE_RECORD = "trial.error"
 """The file in the state directory's `run/` that says why the last trial failed."""
 

@@ -15,7 +15,7 @@ from swarmpy.daemon.container_shutdown import ContainerShutdown
 from swarmpy.daemon.descriptor_store import DescriptorStore
 from swarmpy.daemon.handover import SOCKET as HANDOVER_SOCKET
 from swarmpy.daemon.handover import SocketHandoverSender, take_over
-from swarmpy.daemon.installation import find_installation
+from swarmpy.daemon.installation import WATCHDOG_MODULE, find_installation
 from swarmpy.daemon.node_address import check_address, detect_address
 from swarmpy.daemon.notify import ReadinessNotifier, notify
 from swarmpy.daemon.orphans import OrphanedTaskExitLog
@@ -324,6 +324,7 @@ class Supervisor:
             "pid": os.getpid(),
             "boot_id": self._state.node["boot_id"],
             "stopping": self._stopping,
+            "restarting": self.is_restarting,
             "keeps_tasks": not self._stop_tasks,
             "sockets": len(self._sockets) + len(self._descriptors),
             "processes": {name: child.report() for name, child in children.items()},
@@ -343,7 +344,7 @@ class Supervisor:
         """Start the watchdog for a trial of another release, and return the path of that release's swarmpyd."""
         if self._installation is None:
             raise RequestError("failed", "this swarmpyd was not installed from a release archive")
-        command = [*ISOLATED_PYTHON, "-m", "swarmpy.daemon.watchdog", self._state.path, release]
+        command = [*ISOLATED_PYTHON, "-m", WATCHDOG_MODULE, self._state.path, release]
         pidfd = syscalls.pidfd_open(os.getpid())
         try:
             self._installation.begin_trial(release)

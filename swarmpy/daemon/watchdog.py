@@ -11,7 +11,6 @@ import select
 import signal
 import sys
 import time
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,19 +25,28 @@ TRIAL_TIMEOUT_S: Final = 45.0
 MAX_RESTARTS: Final = 3
 """The restarts of one process that a trial allows. Replacing a process of the previous release counts as one."""
 STOP_TIMEOUT_S: Final = 25.0
+_SHUT_DOWN: Final = "swarmpyd was stopped"
 _POLL_INTERVAL_S: Final = 0.25
 _CALL_TIMEOUT_S: Final = 2.0
 
 
-def process_failure(processes: Mapping[str, Mapping[str, Any]]) -> str:
+def process_failure(processes: object) -> str:
     """Return why one of the processes in a supervisor's status does not work, or "" if none has failed.
 
-    The status comes from another release, so a field may be missing. The timeout must still end such a trial.
+    The status comes from another release, so it may have any shape. The timeout must still end such a trial.
     """
-    for name, report in processes.items():
-        if report.get("state") == "failed" or report.get("restarts", 0) > MAX_RESTARTS:
+    for name, report in processes.items() if isinstance(processes, dict) else ():
+        if not isinstance(report, dict):
+            continue
+        restarts = report.get("restarts")
+        if report.get("state") == "failed" or (isinstance(restarts, int) and restarts > MAX_RESTARTS):
             return f"its {name} process failed ({report.get('error') or report.get('last_exit')})"
     return ""
+
+
+def _is_shutting_down(status: dict[str, Any]) -> bool:
+    """Return whether an admin is stopping the node. Killing swarmpyd would abandon its tasks, and restart the node."""
+    return status.get("stopping") is True and status.get("restarting") is False
 
 
 class Watchdog:
@@ -48,14 +56,18 @@ class Watchdog:
         self._installation, self._state_dir, self._release, self._pidfd = installation, state_dir, release, pidfd
 
     def run(self, timeout_s: float) -> None:
-        """Return when the trial is confirmed, or has failed and swarmpyd has exited."""
+        """Return when the trial is confirmed, or has failed and swarmpyd has exited or is shutting down."""
         failure = self._wait_for_failure(timeout_s)
         if not failure or not self._installation.abort_trial():
             return
         with contextlib.suppress(OSError):  # on a full disk, the log still has the reason
             (self._state_dir / "run" / FAILURE_RECORD).write_text(failure)
         log_line(f"swarmpyd: returning from release {self._release} to {self._installation.current}: {failure}")
-        if not self._has_exited(0.0) and not (self._call("exit_for_restart") and self._has_exited(STOP_TIMEOUT_S)):
+        if failure is _SHUT_DOWN or self._has_exited(0.0):
+            return
+        if self._call("exit_for_restart") and self._has_exited(STOP_TIMEOUT_S):
+            return
+        if not _is_shutting_down(self._call("status")):
             with contextlib.suppress(ProcessLookupError):
                 syscalls.pidfd_send_signal(self._pidfd, signal.SIGKILL)
 
@@ -65,7 +77,9 @@ class Watchdog:
             if self._has_exited(_POLL_INTERVAL_S):
                 return "swarmpyd exited"
             status = self._call("status")
-            if status.get("release") == self._release and (failure := process_failure(status.get("processes", {}))):
+            if _is_shutting_down(status):
+                return _SHUT_DOWN
+            if status.get("release") == self._release and (failure := process_failure(status.get("processes"))):
                 return failure
             if time.monotonic() >= deadline_s:
                 return f"the managers did not find it ready within {timeout_s:g} s"
@@ -75,11 +89,11 @@ class Watchdog:
         return bool(select.select([self._pidfd], [], [], timeout_s)[0])
 
     def _call(self, op: str) -> dict[str, Any]:
-        """Return the supervisor's response, which is empty if it is not listening yet, or hangs."""
+        """Return the supervisor's response, which is empty if it is not listening yet, hangs, or is unintelligible."""
         try:
             with SupervisorClient(socket_path(self._state_dir), timeout_s=_CALL_TIMEOUT_S) as client:
                 return client.call(op)
-        except SwarmError:
+        except (SwarmError, ValueError, AttributeError):  # the last two: not JSON, and not an object
             return {}
 
 
