@@ -37,12 +37,15 @@ class NodeReleases:
         except OSError as error:
             raise not_found(f"cannot read {path}: {error.strerror}") from error
 
+        first = pb.UploadArchiveRequest(sha256=sha256, size_bytes=os.fstat(file.fileno()).st_size)
+
         async def requests() -> AsyncIterator[pb.UploadArchiveRequest]:
-            yield pb.UploadArchiveRequest(sha256=sha256, size_bytes=os.fstat(file.fileno()).st_size)
+            yield first
             while chunk := await asyncio.to_thread(file.read, _CHUNK_BYTES):
                 yield pb.UploadArchiveRequest(chunk=chunk)
 
         with file:
+            await self._call(self._stub.CheckUpload, first)
             await self._call.upload(self._stub.UploadArchive, requests(), _UPLOAD_TIMEOUT_S)
 
     async def discard(self, sha256: str) -> None:
@@ -108,7 +111,7 @@ class Upgrades:
         return from_proto(response.upgrade, Upgrade)
 
     async def control(self, action: UpgradeAction, *, timeout_s: float | None = None) -> Upgrade:
-        """Resume, roll back or finalize the current upgrade. Resuming also retries the nodes that were skipped."""
+        """Resume, roll back or finalize the current upgrade. The first two also retry the skipped nodes."""
         request = pb.ControlUpgradeRequest(request_id=self._call.request_id(), action=action)
         return from_proto((await self._call(self._stub.ControlUpgrade, request, timeout_s)).upgrade, Upgrade)
 

@@ -184,7 +184,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Volumes": {"List Get": _VIEW_NODE, "Create Remove Prune": _CHANGE_NODE},
     "LocalNetworks": {"List Get": _VIEW_NODE, "Create Remove": _CHANGE_NODE},
     "NodeReleases": {
-        "UploadArchive DiscardArchive": _UPGRADE_NODE,
+        "CheckUpload UploadArchive DiscardArchive": _UPGRADE_NODE,
         "StageRelease SwitchRelease PruneReleases": replace(_UPGRADE_NODE, user_port=False),  # the leader calls these
     },
     "Machine": {"Reboot": replace(_on_node(Role.ADMIN, "reboot nodes"), user_port=False)},  # the leader calls it

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
-from swarmpy.daemon.installation import Installation
+from swarmpy.daemon.installation import WATCHDOG_MODULE, Installation
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import sync_directory, sync_file_system
 from swarmpy.linux import proc
@@ -26,10 +26,15 @@ _PARTIAL: Final = ".partial"
 _MAX_OUTPUT_LENGTH: Final = 200
 
 
-async def receive_archive(path: Path, sha256: str, size_bytes: int, chunks: AsyncIterator[bytes]) -> None:
-    """Write an archive to `path`, which exists only once the archive is complete and has the digest."""
+def prepare_upload(path: Path, size_bytes: int) -> None:
+    """Create the directory for an archive. Raises FAILED_PRECONDITION if the disk has no space for it."""
     path.parent.mkdir(mode=0o700, exist_ok=True)
     _require_space(path.parent, size_bytes)
+
+
+async def receive_archive(path: Path, sha256: str, size_bytes: int, chunks: AsyncIterator[bytes]) -> None:
+    """Write an archive to `path`, which exists only once the archive is complete and has the digest."""
+    prepare_upload(path, size_bytes)
     partial, digest = path.with_name(_PARTIAL), hashlib.sha256()
     try:
         with partial.open("wb") as file:
@@ -57,11 +62,11 @@ async def unpack_release(installation: Installation, archive: UpgradeArchive, pa
         partial.mkdir()
         partial.chmod(0o755)
         tar = ("tar", "-xzf", str(path), "-C", str(partial), "--strip-components=1", "--no-same-owner")
-        await _run("unpacking the archive", *tar)
+        await _run("unpacking the archive", *tar, "--warning=none", cause_line=0)  # its last line is only a summary
         await self_test(installation.daemon_of(_PARTIAL), archive.version, state_dir)
         await asyncio.to_thread(sync_file_system, partial)
         partial.rename(releases / archive.release)
-        sync_directory(releases)
+        await asyncio.to_thread(sync_directory, releases)
     finally:
         await asyncio.to_thread(shutil.rmtree, partial, ignore_errors=True)
 
@@ -76,9 +81,11 @@ async def self_test(daemon: str, version: str, state_dir: Path) -> None:
 def prune_releases(installation: Installation) -> None:
     """Remove the releases that are neither current nor used by a process, such as a task host that outlived its node.
 
-    Every process of a release is started by its interpreter's full path, and may import a module at any time.
+    Every process of a release is started by its interpreter's full path, and may import a module at any time. The
+    watchdog of a trial that has just been confirmed is an exception, since it only has to exit.
     """
-    commands = b"\0".join(proc.read(pid, "cmdline") for pid in proc.all_pids())
+    command_lines = (proc.read(pid, "cmdline") for pid in proc.all_pids())
+    commands = b"\0".join(line for line in command_lines if WATCHDOG_MODULE.encode() not in line)
     releases = Path(installation.releases)
     shutil.rmtree(releases / _PARTIAL, ignore_errors=True)
     for release in [path for path in releases.iterdir() if path.is_dir() and not path.is_symlink()]:
@@ -96,8 +103,12 @@ def _require_space(directory: Path, needed_bytes: int) -> None:
         )
 
 
-async def _run(what: str, *command: str) -> str:
-    """Run a program and return the last line of its output. Raises FAILED_PRECONDITION if it fails."""
+async def _run(what: str, *command: str, cause_line: int = -1) -> str:
+    """Run a program and return the last line of its output.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION, with the line at the index `cause_line` of the program's errors.
+    """
     pipe, null = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
     process = await asyncio.create_subprocess_exec(
         *command, stdin=null, stdout=pipe, stderr=pipe, start_new_session=True, umask=0o022
@@ -112,8 +123,10 @@ async def _run(what: str, *command: str) -> str:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
-    text = (errors if process.returncode else output).decode(errors="replace")
-    last_line = text.strip().rpartition("\n")[2][:_MAX_OUTPUT_LENGTH]
     if process.returncode:
-        raise precondition(f"{what} failed: {last_line or f'exit status {process.returncode}'}")
-    return last_line
+        raise precondition(f"{what} failed: {_line(errors, cause_line) or f'exit status {process.returncode}'}")
+    return _line(output, -1)
+
+
+def _line(output: bytes, index: int) -> str:
+    return output.decode(errors="replace").strip().split("\n")[index][:_MAX_OUTPUT_LENGTH]

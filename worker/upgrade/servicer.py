@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import re
 import shutil
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 import structlog
 
+from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.api.v1 import upgrades_pb2 as pb
 from swarmpy.api.v1 import upgrades_pb2_grpc
 from swarmpy.clock import Clock
@@ -19,7 +20,7 @@ from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.installation import FAILURE_RECORD, Installation
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.settings import DATAPLANE, WORKER
-from swarmpy.errors import invalid, not_found, precondition
+from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux.json_lines import is_listening
 from swarmpy.model.upgrade import NOT_INSTALLED, UPLOADS, UpgradeArchive, upload_name
@@ -43,14 +44,24 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
         self._failure_record = state_dir / "run" / FAILURE_RECORD
         self._lock = asyncio.Lock()
 
+    async def CheckUpload(self, request: pb.UploadArchiveRequest, context: Any) -> pb.NodeReleasesResponse:
+        with _explaining("store the archive"):  # without the lock, which another upload may hold for minutes
+            files.prepare_upload(self._state_dir / upload_name(request.sha256), request.size_bytes)
+        return pb.NodeReleasesResponse()
+
     async def UploadArchive(
         self, requests: AsyncIterator[pb.UploadArchiveRequest], context: Any
     ) -> pb.NodeReleasesResponse:
         # Also on a node that is not upgraded itself, since any manager may have to send the archive to the others.
         first = await anext(requests, pb.UploadArchiveRequest())
         path, chunks = self._state_dir / upload_name(first.sha256), (request.chunk async for request in requests)
-        async with self._exclusively("store the archive"):
-            await files.receive_archive(path, first.sha256, first.size_bytes, chunks)
+        try:
+            async with self._exclusively("store the archive"):
+                await files.receive_archive(path, first.sha256, first.size_bytes, chunks)
+        except SwarmError:
+            async for _ in chunks:  # a caller that is still sending may not get the status
+                pass
+            raise
         return pb.NodeReleasesResponse()
 
     async def DiscardArchive(self, request: pb.DiscardArchiveRequest, context: Any) -> pb.NodeReleasesResponse:
@@ -81,10 +92,11 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
             if status["stopping"] or status["release"] != installation.running:
                 return pb.SwitchReleaseResponse()  # this worker is about to be replaced
             if installation.running != release:
-                await self._start_trial(installation, request)
+                # An attempt that was recorded and then interrupted would count as failed.
+                await run_to_completion(self._start_trial(installation, request))
                 return pb.SwitchReleaseResponse()
             if installation.trial == release and request.may_confirm and self._has_settled(status["processes"]):
-                installation.confirm_trial()
+                await asyncio.to_thread(installation.confirm_trial)
                 _log.info("release_trial_ended", current=installation.current)
             return pb.SwitchReleaseResponse(is_done=installation.current == release)
 
@@ -112,7 +124,7 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
             raise precondition(f"release {request.release} is no longer in {installation.releases}")
         self._failure_record.unlink(missing_ok=True)
         make_directory(self._attempt_record.parent, mode=0o700)
-        write_atomic(self._attempt_record, attempt)
+        await asyncio.to_thread(write_atomic, self._attempt_record, attempt)
         await self._call_supervisor("switch", release=request.release)
 
     def _has_settled(self, processes: dict[str, Any]) -> bool:
@@ -143,10 +155,21 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
     @asynccontextmanager
     async def _exclusively(self, action: str) -> AsyncIterator[None]:
         async with self._lock:
-            try:
+            with _explaining(action):
                 yield
-            except OSError as error:
-                raise precondition(f"cannot {action}: {error}") from error
+
+
+@contextmanager
+def _explaining(action: str) -> Iterator[None]:
+    """Report the disk's errors as FAILED_PRECONDITION, which the leader does not retry."""
+    try:
+        yield
+    except OSError as error:
+        raise precondition(f"cannot {action}: {error}") from error
+    except SwarmError as error:
+        if error.code is Code.RESOURCE_EXHAUSTED:
+            raise precondition(f"cannot {action}: {error.message}") from error
+        raise
 
 
 def _checked_name(release: str) -> str:

@@ -198,6 +198,11 @@ class NodeReleasesStub:
         Args:
             channel: A grpc.Channel.
         """
+        self.CheckUpload = channel.unary_unary(
+                '/swarmpy.api.v1.NodeReleases/CheckUpload',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_upgrades__pb2.UploadArchiveRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_upgrades__pb2.NodeReleasesResponse.FromString,
+                _registered_method=True)
         self.UploadArchive = channel.stream_unary(
                 '/swarmpy.api.v1.NodeReleases/UploadArchive',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_upgrades__pb2.UploadArchiveRequest.SerializeToString,
@@ -229,6 +234,13 @@ class NodeReleasesServicer:
     """Served by every node, and called through tunnels. Every call can be repeated. The leader calls the release that a
     node runs, which may be older or newer than its own.
     """
+
+    def CheckUpload(self, request, context):
+        """Fails if UploadArchive would refuse this first request. gRPC can lose the status of a call that is still sending.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
 
     def UploadArchive(self, request_iterator, context):
         """Keeps an archive in the state directory, if it has the expected digest.
@@ -267,6 +279,11 @@ class NodeReleasesServicer:
 
 def add_NodeReleasesServicer_to_server(servicer, server):
     rpc_method_handlers = {
+            'CheckUpload': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckUpload,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_upgrades__pb2.UploadArchiveRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_upgrades__pb2.NodeReleasesResponse.SerializeToString,
+            ),
             'UploadArchive': grpc.stream_unary_rpc_method_handler(
                     servicer.UploadArchive,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_upgrades__pb2.UploadArchiveRequest.FromString,
@@ -304,6 +321,33 @@ class NodeReleases:
     """Served by every node, and called through tunnels. Every call can be repeated. The leader calls the release that a
     node runs, which may be older or newer than its own.
     """
+
+    @staticmethod
+    def CheckUpload(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.NodeReleases/CheckUpload',
+            swarmpy_dot_api_dot_v1_dot_upgrades__pb2.UploadArchiveRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_upgrades__pb2.NodeReleasesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def UploadArchive(request_iterator,

@@ -84,6 +84,8 @@ class NodeReleasesStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> NodeReleasesAsyncStub: ...
+    CheckUpload: _grpc.UnaryUnaryMultiCallable[_upgrades_pb2.UploadArchiveRequest, _upgrades_pb2.NodeReleasesResponse]
+    """Fails if UploadArchive would refuse this first request. gRPC can lose the status of a call that is still sending."""
     UploadArchive: _grpc.StreamUnaryMultiCallable[_upgrades_pb2.UploadArchiveRequest, _upgrades_pb2.NodeReleasesResponse]
     """Keeps an archive in the state directory, if it has the expected digest."""
     DiscardArchive: _grpc.UnaryUnaryMultiCallable[_upgrades_pb2.DiscardArchiveRequest, _upgrades_pb2.NodeReleasesResponse]
@@ -101,6 +103,8 @@ class NodeReleasesAsyncStub(NodeReleasesStub):
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
+    CheckUpload: _aio.UnaryUnaryMultiCallable[_upgrades_pb2.UploadArchiveRequest, _upgrades_pb2.NodeReleasesResponse]  # type: ignore[assignment]
+    """Fails if UploadArchive would refuse this first request. gRPC can lose the status of a call that is still sending."""
     UploadArchive: _aio.StreamUnaryMultiCallable[_upgrades_pb2.UploadArchiveRequest, _upgrades_pb2.NodeReleasesResponse]  # type: ignore[assignment]
     """Keeps an archive in the state directory, if it has the expected digest."""
     DiscardArchive: _aio.UnaryUnaryMultiCallable[_upgrades_pb2.DiscardArchiveRequest, _upgrades_pb2.NodeReleasesResponse]  # type: ignore[assignment]
@@ -115,6 +119,14 @@ class NodeReleasesServicer(metaclass=_abc_1.ABCMeta):
     """Served by every node, and called through tunnels. Every call can be repeated. The leader calls the release that a
     node runs, which may be older or newer than its own.
     """
+
+    @_abc_1.abstractmethod
+    def CheckUpload(
+        self,
+        request: _upgrades_pb2.UploadArchiveRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_upgrades_pb2.NodeReleasesResponse, _abc.Awaitable[_upgrades_pb2.NodeReleasesResponse]]:
+        """Fails if UploadArchive would refuse this first request. gRPC can lose the status of a call that is still sending."""
 
     @_abc_1.abstractmethod
     def UploadArchive(

@@ -106,6 +106,7 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "LocalNetworks/Get": None,
     "LocalNetworks/Remove": None,
     "Machine/Reboot": None,
+    "NodeReleases/CheckUpload": None,
     "NodeReleases/UploadArchive": None,
     "NodeReleases/DiscardArchive": None,
     "NodeReleases/StageRelease": None,
