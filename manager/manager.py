@@ -63,6 +63,7 @@ from swarmpy.manager.leadership.initial_state import ClusterInitializer
 from swarmpy.manager.leadership.loop_failure import LoopFailureHandler
 from swarmpy.manager.leadership.stall_detector import RaftStallDetector
 from swarmpy.manager.maintenance.loop import UpgradeRunner
+from swarmpy.manager.maintenance.node_calls import open_node_client
 from swarmpy.manager.maintenance.reboot_loop import RebootRunner
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.directory import RaftPeerAddressSync
@@ -357,19 +358,12 @@ class Manager:
 
     @asynccontextmanager
     async def _connect_to_node(self, node_id: str) -> AsyncIterator[NodeReleases]:
-        """Open the calls to a node. They go through this manager's own socket, and from there through tunnels."""
-        from swarmpy.client.client import Client  # only during an upgrade
-        from swarmpy.client.paths import sockets
-
-        async with Client(sockets(self._settings.state_dir)) as client:
-            yield client.on_node(node_id).releases
+        async with open_node_client(self._settings.state_dir, node_id) as node:
+            yield node.releases
 
     async def _order_reboot(self, node_id: str, boot_id: str) -> str:
-        from swarmpy.client.client import Client  # only during a reboot
-        from swarmpy.client.paths import sockets
-
-        async with Client(sockets(self._settings.state_dir)) as client:
-            return await client.on_node(node_id).order_reboot(boot_id)
+        async with open_node_client(self._settings.state_dir, node_id) as node:
+            return await node.order_reboot(boot_id)
 
     def _supervise(self, loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]) -> AuxiliaryLoops:
         return AuxiliaryLoops(loops, self._loop_failures, self._settings.identity.node_id, self._clock)

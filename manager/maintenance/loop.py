@@ -30,10 +30,14 @@ POLL_INTERVAL_S: Final = 0.5
 NODE_TIMEOUT_S: Final = 180.0
 """How long one leader tries one step on a node. A node whose trial fails is back long before that."""
 MAX_PRUNING: Final = 32
+_REFUSALS: Final = frozenset(
+    {Code.FAILED_PRECONDITION, Code.INVALID_ARGUMENT, Code.CORRUPT, Code.PERMISSION_DENIED, Code.NOT_SUPPORTED}
+)
+"""The errors that end a step. Any other may come from a call that a restart has interrupted."""
 _log: Final = structlog.get_logger()
 
 _Step = Callable[[Upgrade, NodeUpgrade, Node, "NodeReleases"], Awaitable[NodeUpgrade | None]]
-"""Tries a step on a node once, and returns its outcome, or None to be called again."""
+"""Tries a step on a node once, and returns its new entry in the plan, or None to be called again."""
 
 
 async def hand_over(raft: RaftGroup, reason: str) -> None:
@@ -127,8 +131,9 @@ class UpgradeRunner:
                     cause = "it responds, but is not ready"
                 except SwarmError as error:
                     cause = error.message.removeprefix(f"node {node.name}: ")  # the plan names the node
-                    if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED):
-                        return replace(one, step=UpgradeStep.FAILED, message=cause)
+                    if error.code in _REFUSALS:  # the node still works, so a rollback can continue without it
+                        refused = UpgradeStep.SKIPPED if one.step is UpgradeStep.RESTORING else UpgradeStep.FAILED
+                        return replace(one, step=refused, message=cause)
                 await self._clock.sleep(POLL_INTERVAL_S)
         message = f"it did not complete the step within {NODE_TIMEOUT_S:g} s ({cause})"
         return replace(one, step=UpgradeStep.FAILED, message=message)
@@ -163,7 +168,10 @@ class UpgradeRunner:
             may_restart=plan.may_restart(node, raft),
             may_confirm=plan.may_confirm(node, raft),
         )
-        return replace(one, step=UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED) if is_done else None
+        if is_done:
+            return replace(one, step=UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED, message="")
+        wait = plan.quorum_wait(node, self._store.view().all(NODES), raft)
+        return None if wait == one.message else replace(one, message=wait)
 
     async def _prune(self, nodes: Sequence[NodeUpgrade]) -> None:
         limit = asyncio.Semaphore(MAX_PRUNING)

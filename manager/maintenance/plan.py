@@ -18,13 +18,13 @@ Here are managers m1 (the leader), m2 and m3, and workers w1 to w3:
 `switching` is stored before the node is told, and the node ignores a repeated order. A new leader that finds this step
 need not know how far its predecessor got: it repeats the order until the node reports either that it runs the release,
 or that it has returned to its old one. A rollback takes the same steps in the same order, toward each node's previous
-release.
+release. It skips a node that cannot go back, so that the others still do.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -87,7 +87,8 @@ def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus) -
     if upgrade.has_ended:
         return None
     if upgrade.state.is_final:
-        return Prune([one for one in upgrade.nodes if not absence(nodes.get(one.node_id))])
+        kept = upgrade.not_restored  # they need their previous release for another rollback
+        return Prune([one for one in upgrade.nodes if one not in kept and not absence(nodes.get(one.node_id))])
     if switching := upgrade.nodes_at(UpgradeStep.SWITCHING, UpgradeStep.RESTORING):
         is_next = any(_member_id(nodes.get(one.node_id)) == raft.member_id for one in switching)
         return HandOver() if is_next and len(raft.conf.voters) > 1 else Switch(switching)
@@ -98,9 +99,12 @@ def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus) -
         return _plan_switch(upgrade, [one for one in upgrade.nodes_at(*steps) if one.attempt], nodes, raft)
     if pending := upgrade.nodes_at(UpgradeStep.PENDING)[:MAX_STAGING]:
         return _skip_absent(upgrade, pending, nodes) or Stage(pending)
-    if upgrade.state is UpgradeState.UPGRADING:
-        return _plan_switch(upgrade, upgrade.nodes_at(UpgradeStep.STAGED), nodes, raft)
-    return None
+    if upgrade.state is not UpgradeState.UPGRADING:
+        return None
+    extended = with_new_nodes(upgrade, (node for node in nodes.values() if node.state is NodeState.READY))
+    if extended != upgrade:
+        return Save(extended)
+    return _plan_switch(upgrade, upgrade.nodes_at(UpgradeStep.STAGED), nodes, raft)
 
 
 def _plan_switch(
@@ -110,7 +114,7 @@ def _plan_switch(
     is_rollback = upgrade.state is UpgradeState.ROLLING_BACK
     if not waiting:
         state = UpgradeState.ROLLED_BACK if is_rollback else UpgradeState.UPGRADED
-        return Save(msgspec.structs.replace(upgrade, state=state))
+        return Save(msgspec.structs.replace(_without_waits(upgrade), state=state))
     member_ids = {one.node_id: _member_id(nodes.get(one.node_id)) for one in upgrade.nodes}
     workers = [one for one in waiting if not member_ids[one.node_id]]
     managers = [one for one in waiting if member_ids[one.node_id]]
@@ -128,12 +132,13 @@ def _plan_switch(
         batch = workers[: math.ceil(sum(not member for member in member_ids.values()) / WORKER_BATCHES)]
     if skip := _skip_absent(upgrade, batch, nodes):
         return skip
-    if not all(may_restart(nodes[one.node_id], raft) for one in batch):
-        return None
-    step = UpgradeStep.RESTORING if is_rollback else UpgradeStep.SWITCHING
-    return Save(
-        with_nodes(upgrade, [msgspec.structs.replace(one, step=step, attempt=upgrade.version) for one in batch])
-    )
+    if wait := quorum_wait(nodes[batch[0].node_id], nodes.values(), raft):  # a manager is alone in its batch
+        changed = [msgspec.structs.replace(batch[0], message=wait)]
+    else:
+        step = UpgradeStep.RESTORING if is_rollback else UpgradeStep.SWITCHING
+        changed = [msgspec.structs.replace(one, step=step, attempt=upgrade.version, message="") for one in batch]
+    planned = with_nodes(_without_waits(upgrade), changed)
+    return None if planned == upgrade else Save(planned)
 
 
 def may_restart(node: Node, raft: RaftStatus) -> bool:
@@ -145,6 +150,18 @@ def may_restart(node: Node, raft: RaftStatus) -> bool:
     others = frozenset(raft.conf.voters) - {member_id}
     responsive = others & responsive_members(raft)
     return not member_id or responsive == others or len(responsive) > len(raft.conf.voters) // 2
+
+
+def quorum_wait(node: Node, nodes: Iterable[Node], raft: RaftStatus) -> str:
+    """Return whom a node has to wait for before it restarts, or "" if it may restart now."""
+    if may_restart(node, raft):
+        return ""
+    silent = frozenset(raft.conf.voters) - responsive_members(raft) - {_member_id(node)}
+    names = " or ".join(sorted(one.name for one in nodes if _member_id(one) in silent))
+    return (
+        f"waits for manager {names} to respond, since a restart now would lose the quorum: "
+        f"start, unlock or demote {names}"
+    )
 
 
 def may_confirm(node: Node, raft: RaftStatus) -> bool:
@@ -167,6 +184,17 @@ def with_outcome(upgrade: Upgrade, before: NodeUpgrade, after: NodeUpgrade) -> U
 def with_nodes(upgrade: Upgrade, changed: Sequence[NodeUpgrade]) -> Upgrade:
     by_id = {one.node_id: one for one in changed}
     return msgspec.structs.replace(upgrade, nodes=tuple(by_id.get(one.node_id, one) for one in upgrade.nodes))
+
+
+def with_new_nodes(upgrade: Upgrade, nodes: Iterable[Node]) -> Upgrade:
+    """Return the plan with a pending step for each of these nodes that it lacks."""
+    known = {one.node_id for one in upgrade.nodes}
+    joined = sorted((node.name, node.id) for node in nodes if node.id not in known)
+    return msgspec.structs.replace(upgrade, nodes=(*upgrade.nodes, *(NodeUpgrade(key, name) for name, key in joined)))
+
+
+def _without_waits(upgrade: Upgrade) -> Upgrade:
+    return with_nodes(upgrade, [msgspec.structs.replace(one, message="") for one in upgrade.waiting])
 
 
 def _skip_absent(upgrade: Upgrade, batch: Sequence[NodeUpgrade], nodes: Mapping[str, Node]) -> Save | None:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from swarmpy.errors import invalid, precondition
-from swarmpy.manager.maintenance.plan import with_nodes
+from swarmpy.manager.maintenance.plan import with_new_nodes, with_nodes
 from swarmpy.manager.maintenance.reboot_plan import holds_queue
 from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
@@ -16,7 +16,6 @@ from swarmpy.model.node import Node
 from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import (
     UPGRADE_ID,
-    NodeUpgrade,
     Upgrade,
     UpgradeAction,
     UpgradeArchive,
@@ -42,22 +41,22 @@ def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str) 
             f"the upgrade to {last.release_version} has not ended ({last.state}): see `swarmpy swarm upgrade`, and "
             "end it with --finalize or --rollback"
         )
-    if any(node.reboot is not None and holds_queue(node, node.reboot) for node in view.all(NODES)):
-        raise precondition(
-            "nodes are being rebooted: wait until `swarmpy node reboot` lists none, or run it with --cancel"
-        )
+    _refuse_during_reboots(view)
     require_unlock_key(view, unlock_key, "one that crashes during the upgrade")
     upgrade = Upgrade(
         UPGRADE_ID, version=last.version if last else 0, release_version=archives[0].version, archives=tuple(archives)
     )
     if problems := [problem for node in view.all(NODES) if (problem := _node_problem(node, upgrade))]:
         raise precondition(summarize(problems))
-    return _with_all_nodes(view, upgrade)
+    return with_new_nodes(upgrade, view.all(NODES))
 
 
 def control(view: StoreView, action: UpgradeAction) -> Upgrade:
     """Return the plan after an admin's request. Raises FAILED_PRECONDITION if its state does not allow that."""
     upgrade = view.get(UPGRADES, UPGRADE_ID)
+    if upgrade is not None and upgrade.not_restored and action is UpgradeAction.ROLLBACK:
+        _refuse_during_reboots(view)
+        return msgspec.structs.replace(_retried(upgrade), state=UpgradeState.ROLLING_BACK, has_ended=False)
     if upgrade is None or upgrade.state.is_final:
         last = "" if upgrade is None else f" (the upgrade to {upgrade.release_version} was {upgrade.state})"
         raise precondition(f"no upgrade is in progress{last}: start one with `swarmpy swarm upgrade ARCHIVE`")
@@ -68,7 +67,7 @@ def control(view: StoreView, action: UpgradeAction) -> Upgrade:
     is_rollback = action is UpgradeAction.ROLLBACK or upgrade.state is UpgradeState.ROLLING_BACK
     if is_rollback:
         return msgspec.structs.replace(_retried(upgrade), state=UpgradeState.ROLLING_BACK)
-    return msgspec.structs.replace(_with_all_nodes(view, _retried(upgrade)), state=UpgradeState.UPGRADING)
+    return msgspec.structs.replace(with_new_nodes(_retried(upgrade), view.all(NODES)), state=UpgradeState.UPGRADING)
 
 
 def require_unlock_key(view: StoreView, unlock_key: str, which: str) -> None:
@@ -85,6 +84,13 @@ def summarize(problems: Sequence[str]) -> str:
     """Return the problems of several nodes as one message."""
     more = f"; and {len(problems) - 5} more nodes" if len(problems) > 5 else ""
     return "; ".join(sorted(problems)[:5]) + more
+
+
+def _refuse_during_reboots(view: StoreView) -> None:
+    if any(node.reboot is not None and holds_queue(node, node.reboot) for node in view.all(NODES)):
+        raise precondition(
+            "nodes are being rebooted: wait until `swarmpy node reboot` lists none, or run it with --cancel"
+        )
 
 
 def _check_archives(archives: Sequence[UpgradeArchive]) -> None:
@@ -111,9 +117,3 @@ def _node_problem(node: Node, upgrade: Upgrade) -> str:
 def _retried(upgrade: Upgrade) -> Upgrade:
     stopped = upgrade.nodes_at(UpgradeStep.FAILED, UpgradeStep.SKIPPED)
     return with_nodes(upgrade, [msgspec.structs.replace(one, step=UpgradeStep.PENDING, message="") for one in stopped])
-
-
-def _with_all_nodes(view: StoreView, upgrade: Upgrade) -> Upgrade:
-    known = {one.node_id for one in upgrade.nodes}
-    joined = sorted((node.name, node.id) for node in view.all(NODES) if node.id not in known)
-    return msgspec.structs.replace(upgrade, nodes=(*upgrade.nodes, *(NodeUpgrade(key, name) for name, key in joined)))

@@ -151,9 +151,10 @@ def next_feature_level(
     cluster: Cluster, nodes: Iterable[Node], status: RaftStatus, upgrade: Upgrade | None = None
 ) -> int | None:
     """Return the feature level that all members have reached, if it is above the cluster's and may be raised."""
-    if upgrade is not None and not upgrade.state.is_final:
+    managers = {node.id: node.manager for node in nodes if node.manager is not None}
+    if upgrade and (not upgrade.state.is_final or any(one.node_id in managers for one in upgrade.not_restored)):
         return None  # a rollback needs the previous release to read everything that is stored
-    levels = {node.manager.raft_id: node.manager.feature_level for node in nodes if node.manager is not None}
+    levels = {manager.raft_id: manager.feature_level for manager in managers.values()}
     members = member_ids_of(status.conf)
     if not members or not members <= levels.keys():
         return None

@@ -84,8 +84,8 @@ class NodeUpgrade(Model, frozen=True):
     """One node's part in an upgrade.
 
     `target` and `previous` are names of releases, and are empty until the node has staged the target. `attempt` is the
-    store revision of the latest order to switch, or 0 if there was none. `message` says why the node was skipped or has
-    failed, and how to fix that.
+    store revision of the latest order to switch, or 0 if there was none. `message` says why the node was skipped, has
+    failed or is waiting, and how to fix that.
     """
 
     node_id: str = ""
@@ -136,9 +136,22 @@ class Upgrade(Model, frozen=True):
         return bool(self.nodes_at(UpgradeStep.FAILED)) and not self.state.is_final
 
     @property
+    def not_restored(self) -> list[NodeUpgrade]:
+        """The nodes that a completed rollback has skipped, and that may therefore still run the new release."""
+        is_rolled_back = self.state is UpgradeState.ROLLED_BACK
+        return [node for node in self.nodes_at(UpgradeStep.SKIPPED) if is_rolled_back and node.attempt]
+
+    @property
+    def waiting(self) -> list[NodeUpgrade]:
+        """The node whose turn it is, if it cannot restart yet."""
+        stopped = (UpgradeStep.SKIPPED, UpgradeStep.FAILED)
+        return [node for node in self.nodes if node.message and node.step not in stopped]
+
+    @property
     def summary(self) -> str:
         """One line for people, such as `to 0.5.0, upgrading (paused): 2 staged, 2 upgraded, 1 failed`."""
         counts = ((len(self.nodes_at(step)), step) for step in UpgradeStep)
         nodes = ", ".join(f"{count} {step}" for count, step in counts if count)
         note = " (paused)" if self.is_paused else " (not finalized)" if self.state is UpgradeState.UPGRADED else ""
-        return f"to {self.release_version}, {self.state}{note}: {nodes}"
+        waits = "".join(f"; {node.name} {node.message}" for node in self.waiting)
+        return f"to {self.release_version}, {self.state}{note}: {nodes}{waits}"

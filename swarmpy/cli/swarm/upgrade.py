@@ -94,7 +94,7 @@ async def _follow(session: Session, client: Client, found: Upgrade) -> Upgrade:
     import asyncio
     import time
 
-    seen_at_s = time.monotonic()
+    seen_at_s, is_reachable = time.monotonic(), True
     while not (found.has_ended or _needs_user(found)):
         await asyncio.sleep(POLL_INTERVAL_S)
         try:
@@ -102,11 +102,18 @@ async def _follow(session: Session, client: Client, found: Upgrade) -> Upgrade:
         except SwarmError as error:
             if error.code is Code.PERMISSION_DENIED or time.monotonic() > seen_at_s + UNREACHABLE_TIMEOUT_S:
                 raise
+            if is_reachable:
+                session.warn(f"Waiting for the managers: {error.message}")
+            is_reachable = False
             continue
-        seen_at_s, known = time.monotonic(), set(found.nodes)
+        seen_at_s, is_reachable = time.monotonic(), True
+        steps = {node.node_id: node.step for node in found.nodes}
         for node in latest.nodes:
-            if node not in known:
+            if steps.get(node.node_id) is not node.step:
                 session.echo(f"{node.name}: {node.step}")
+        for node in latest.waiting:
+            if node not in found.nodes:
+                session.echo(f"{node.name} {node.message}")
         found = latest
     return found
 
@@ -124,6 +131,11 @@ def _report(session: Session, found: Upgrade) -> None:
         raise precondition(f"{failures}The upgrade was canceled before any node was switched.")
     if found.is_paused:
         raise precondition(f"{failures}The upgrade is paused: run `swarmpy swarm upgrade` with --resume or --rollback.")
+    if found.not_restored:
+        session.echo(
+            f"The skipped nodes may still run {found.release_version}. To retry them, run "
+            "`swarmpy swarm upgrade --rollback` again."
+        )
     if found.state is UpgradeState.UPGRADED:
         if found.nodes_at(UpgradeStep.SKIPPED):
             session.echo("To retry the skipped nodes, run `swarmpy swarm upgrade --resume`.")
