@@ -69,18 +69,31 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
     labels = parse_label_filters(wanted["label"])  # engine labels; `node.label` filters on spec labels
     shows_tls = "json" in format_ or "TLSStatus" in format_
 
-    async def work(client: Client) -> tuple[list[Node], str, RootCA]:
+    async def work(client: Client) -> tuple[list[Node], str, RootCA, dict[str, str]]:
         # No node is ever pending: a valid join token grants membership immediately.
         is_member = not wanted["membership"] or "accepted" in wanted["membership"]
         nodes = await client.nodes.list(_build_filter(wanted)) if is_member else []
         found = [one for one in nodes if has_labels(one.description.engine_labels, labels)]
         root_ca = (await client.cluster.get()).cluster.root_ca if shows_tls else RootCA()
-        return found, (await client.node.info()).node_id, root_ca
+        return found, (await client.node.info()).node_id, root_ca, {} if quiet else await _upgrade_steps(client)
 
-    nodes, local_node_id, root_ca = session.run(work)
-    rows = [_row(one, local_node_id, root_ca) for one in sorted(nodes, key=lambda n: (natural_sort_key(n.name), n.id))]
+    nodes, local_node_id, root_ca, steps = session.run(work)
+    nodes.sort(key=lambda one: (natural_sort_key(one.name), one.id))
+    rows = [_row(one, local_node_id, root_ca) | {"Upgrade": steps.get(one.id, "")} for one in nodes]
     columns = COLUMNS | {"REBOOT": "Reboot"} if any(one.reboot_text for one in nodes) else COLUMNS
-    show_list(session, columns, rows, format_=format_, quiet=quiet)
+    show_list(session, columns | {"UPGRADE": "Upgrade"} if steps else columns, rows, format_=format_, quiet=quiet)
+
+
+async def _upgrade_steps(client: Client) -> dict[str, str]:
+    """Return each node's step in the current upgrade by its id, or nothing if there is none."""
+    try:
+        upgrade = await client.upgrades.get()
+    except SwarmError as error:
+        if error.code not in (Code.NOT_SUPPORTED, Code.PERMISSION_DENIED):
+            raise
+        return {}  # an older manager, or a worker, which forwards only some reads
+    nodes = () if upgrade is None else upgrade.not_restored if upgrade.has_ended else upgrade.nodes
+    return {one.node_id: one.step.capitalize() for one in nodes}
 
 
 @node.command()
