@@ -80,7 +80,8 @@ IDLE = process_spec("idle", "sleep", "1000", replicas=0)
 CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
-    "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats",
+    "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
+    "GetUpgrade",
     DEPLOYER: "ForceRenewal",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""

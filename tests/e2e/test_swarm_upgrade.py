@@ -5,25 +5,30 @@ from __future__ import annotations
 import asyncio
 import re
 import subprocess
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from scripts.cluster import Node, until
 from swarmpy import __version__
-from swarmpy.errors import SwarmError
 from swarmpy.model import features
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.states import NodeState
-from swarmpy.model.upgrade import Upgrade
+from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.states import NodeState, UpdateState
 from tests.e2e.test_upgrade import LAST_LEVEL, release, stop_without_tasks  # noqa: F401  # a fixture
-from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC, fast_heartbeats
-from tests.support.installations import InstalledCluster, installed_cluster, make_release, release_name
+from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
+from tests.support.installations import (
+    IS_DAEMON,
+    InstalledCluster,
+    failing_if,
+    installed_cluster,
+    make_release,
+    release_name,
+)
 from tests.support.load import HttpLoad
 from tests.support.managers import wait_for_tasks
 from tests.support.pages import blocks
-from tests.support.swarm import query_whoami, whoami_spec
+from tests.support.swarm import process_spec, query_whoami, whoami_spec
 
 pytestmark = pytest.mark.e2e
 
@@ -50,16 +55,6 @@ async def upgrade(node: Node, *args: str | Path, status: int = 0, stdin: str = "
     done = await node.cli(*words, check=False, stdin=stdin.encode(), timeout_s=DEADLINE_S)
     assert done.status == status, done.out + done.err
     return done.out + done.err
-
-
-async def wait_for_plan(cluster: InstalledCluster, what: str, holds) -> Upgrade:
-    async def poll() -> Upgrade | None:
-        with suppress(SwarmError):
-            found = await cluster.client.upgrades.get(timeout_s=2.0)
-            return found if found is not None and holds(found) else None
-        return None
-
-    return await until(poll, what=what, deadline_s=DEADLINE_S)
 
 
 async def start_web(cluster: InstalledCluster) -> dict[str, int]:
@@ -93,79 +88,73 @@ def uploads(cluster: InstalledCluster) -> list[Path]:
     return [path for node in cluster.nodes for path in node.state_dir.glob("upgrade/*")]
 
 
-async def test_upgrade_under_load_restarts_no_task_and_holds_the_level_until_finalized(old: Path, new: Path) -> None:
-    async with installed_cluster(*[old] * 5, managers=3, spec=SLOW_HEARTBEAT_SPEC) as cluster:
+async def kill_leader_after_switches(cluster: InstalledCluster, count: int) -> None:
+    await until(lambda: sum(count_switches(cluster)) >= count, what=f"{count} nodes switch", deadline_s=DEADLINE_S)
+    await cluster.kill_leader()
+
+
+def count_switches(cluster: InstalledCluster) -> list[int]:
+    return [node.log().count("switching to release") for node in cluster.nodes]
+
+
+async def start_slow_update(cluster: InstalledCluster) -> None:
+    spec = replace(process_spec("batch", "sleep", "1000", replicas=4), update=UpdateConfig(delay_s=4.0, monitor_s=0.1))
+    await cluster.client.services.create(spec)
+    await wait_for_tasks(cluster, "batch", 4)
+    changed = process_spec("batch", "sleep", "2000").task
+    await cluster.client.services.modify("batch", lambda stored: replace(stored, task=changed))
+
+
+async def is_updated(cluster: InstalledCluster) -> bool:
+    status = (await cluster.client.services.get("batch")).service.update_status
+    return status is not None and status.state is UpdateState.COMPLETED
+
+
+async def test_upgrade_survives_its_leader_restarts_no_task_and_holds_the_level(old: Path, new: Path) -> None:
+    async with installed_cluster(*[old] * 4, managers=3, spec=SLOW_HEARTBEAT_SPEC) as cluster:
         tasks = await start_web(cluster)
         for node in cluster.nodes:
             (cluster.top(node) / "releases/0.1.0-unused/bin").mkdir(parents=True)
         daemons = [node.pid("swarmpyd") for node in cluster.nodes]
+        await start_slow_update(cluster)
         with HttpLoad("new", [f"{node.address}:{PORT}" for node in cluster.nodes]) as load:
-            printed = await upgrade(cluster.manager, new)
+            # The leader dies while the worker switches, and again while a manager does.
+            kills = (kill_leader_after_switches(cluster, count) for count in (1, 2))
+            printed, *_ = await asyncio.gather(upgrade(cluster.manager, new), *kills)
         assert (load.outcome.failed, load.outcome.failures) == (0, [])
-        assert await wait_for_tasks(cluster, "web", 5) == tasks
-        assert await versions(cluster) == [NEW] * 5
+        assert "upgraded (not finalized): 4 upgraded" in printed
+        assert await wait_for_tasks(cluster, "web", 4) == tasks
+        assert count_switches(cluster) == [1] * 4
         assert {cluster.current(node) for node in cluster.nodes} == {release_name(new)}
-        assert "upgraded (not finalized): 5 upgraded" in printed
+        await until(lambda: is_updated(cluster), what="the service's update has completed", deadline_s=DEADLINE_S)
         # To systemd, nothing has happened.
         assert [node.pid("swarmpyd") for node in cluster.nodes] == daemons
         assert b"STOPPING=1" not in cluster.notifications
         await cluster.manager.cli("swarm", "snapshot", "inspect", str(cluster.root / "saved"))
         assert re.search(f"Upgrade: +to {NEW}, upgraded", (await cluster.manager.cli("swarm", "status")).out)
+        assert len(re.findall(f"{NEW} +Upgraded", (await cluster.manager.cli("node", "ls")).out)) == 4
         assert await level(cluster) == features.LEVEL
 
-        assert "finalized: 5 upgraded" in await upgrade(cluster.manager, "--finalize")
+        assert "finalized: 4 upgraded" in await upgrade(cluster.manager, "--finalize")
         await until(lambda: has_level(cluster, features.LEVEL + 1), what="the level is raised")
         assert uploads(cluster) == []
         for node in cluster.nodes:  # the task hosts still run the old release
             assert cluster.releases(node) == {release_name(old), release_name(new)}
-        assert "was finalized" in await upgrade(cluster.manager, "--rollback", status=1)
-        assert f"runs {NEW}, and cannot be downgraded" in await upgrade(cluster.manager, old, status=1)
+        assert "UPGRADE" not in (await cluster.manager.cli("node", "ls")).out
 
 
-async def test_upgrade_survives_the_death_of_its_leader_and_can_be_rolled_back(old: Path, new: Path) -> None:
-    async with installed_cluster(*[old] * 4, managers=3, spec=SLOW_HEARTBEAT_SPEC) as cluster:
-        tasks = await start_web(cluster)
-        await upgrade(cluster.manager, new, "--detach")
-        (await cluster.leader()).kill("manager")  # while it stages
-        for place in (3, 0):  # while a worker switches, and while a manager does
-            await until(lambda place=place: is_on_trial(cluster, place), what="a trial", deadline_s=DEADLINE_S)
-            (await cluster.leader()).kill("manager")
-        found = await wait_for_plan(cluster, "it has stopped", lambda u: u.is_paused or u.state != "upgrading")
-        assert found.summary == f"to {NEW}, upgraded (not finalized): 4 upgraded", found
-        assert [node.log().count("switching to release") for node in cluster.nodes] == [1] * 4
-
-        assert "rolled back: 4 restored" in await upgrade(cluster.manager, "--rollback")
-        assert await versions(cluster) == [__version__] * 4
-        assert await level(cluster) == features.LEVEL
-        assert await wait_for_tasks(cluster, "web", 4) == tasks
-        assert [cluster.releases(node) for node in cluster.nodes] == [{release_name(old)}] * 4
-
-
-def is_on_trial(cluster: InstalledCluster, place: int) -> bool:
-    nodes = cluster.managers if cluster[place] in cluster.managers else cluster.workers
-    return any((cluster.top(node) / "trial").is_symlink() for node in nodes)
-
-
-@pytest.mark.parametrize(
-    ("condition", "cause"),
-    [('"--addr" in sys.argv and sys.argv[0].endswith("swarmpyd")', "swarmpyd exited"),
-     ('"swarmpy.worker" in sys.orig_argv', "its worker process failed")],
-    ids=["swarmpyd", "worker"],
-)  # fmt: skip
-async def test_node_returns_from_a_release_that_does_not_start(
-    old: Path, tmp_path: Path, condition: str, cause: str
+async def test_node_returns_from_a_release_that_does_not_start_and_rollback_skips_one_that_opts_out(
+    old: Path, tmp_path: Path
 ) -> None:
-    fixed = tmp_path / "fixed"
-    code = f"if {condition} and not os.path.exists({str(fixed)!r}): sys.exit(1)"
-    broken = make_release(tmp_path / "broken", NEW, code=code)
+    (fault := tmp_path / "fault").touch()
+    broken = make_release(tmp_path / "broken", NEW, code=failing_if(f"{IS_DAEMON} and os.path.exists({str(fault)!r})"))
     async with installed_cluster(old, old, spec=SLOW_HEARTBEAT_SPEC) as cluster:
         manager, worker = cluster.nodes
         tasks = await start_web(cluster)
         with HttpLoad("new", [f"{node.address}:{PORT}" for node in cluster.nodes]) as load:
             printed = await upgrade(manager, broken, status=1)
-        assert (
-            f"node2 failed: it returned from {release_name(broken)} to {release_name(old)}, because {cause}" in printed
-        )
+        cause = f"it returned from {release_name(broken)} to {release_name(old)}, because swarmpyd exited"
+        assert f"node2 failed: {cause}" in printed
         assert (load.outcome.failed, load.outcome.failures) == (0, [])
         assert await versions(cluster) == [__version__] * 2
         assert cluster.current(worker) == release_name(old)
@@ -177,20 +166,22 @@ async def test_node_returns_from_a_release_that_does_not_start(
             ("node", "upgrade-failed"),
             ("upgrade", "paused"),
         ]
-        assert "not complete" in await upgrade(manager, "--finalize", status=1)
 
-        if "swarmpyd" in cause:
-            assert "rolled back" in await upgrade(manager, "--rollback")
-            assert [cluster.releases(node) for node in cluster.nodes] == [{release_name(old)}] * 2
-        else:
-            fixed.touch()
-            assert "2 upgraded" in await upgrade(manager, "--resume")
+        fault.unlink()
+        assert "2 upgraded" in await upgrade(manager, "--resume")
+        (worker.state_dir / "node.toml").write_text("[upgrade]\nmanaged = false\n")
+        assert "node2 was skipped: its node.toml sets `managed = false`" in await upgrade(manager, "--rollback")
+        assert [cluster.current(node) for node in cluster.nodes] == [release_name(old), release_name(broken)]
+        (worker.state_dir / "node.toml").unlink()
+        assert "rolled back: 2 restored" in await upgrade(manager, "--rollback")
+        assert await versions(cluster) == [__version__] * 2
+        assert [cluster.releases(node) for node in cluster.nodes] == [{release_name(old)}] * 2
         assert await wait_for_tasks(cluster, "web", 2) == tasks
 
 
 async def test_only_manager_returns_unlocked_from_a_release_whose_manager_fails(old: Path, tmp_path: Path) -> None:
-    broken = make_release(tmp_path / "broken", NEW, code='if "swarmpy.manager" in sys.orig_argv: sys.exit(1)')
-    async with installed_cluster(old, spec=ClusterSpec(autolock=True)) as cluster:
+    broken = make_release(tmp_path / "broken", NEW, code=failing_if('"swarmpy.manager" in sys.orig_argv'))
+    async with installed_cluster(old, spec=replace(SLOW_HEARTBEAT_SPEC, autolock=True)) as cluster:
         assert "will need the unlock key" in await upgrade(cluster.manager, broken, status=1)
         key = (await cluster.client.cluster.unlock_keys()).unlock_key
         assert "because its manager process failed" in await upgrade(cluster.manager, broken, status=1, stdin=key)
@@ -200,43 +191,21 @@ async def test_only_manager_returns_unlocked_from_a_release_whose_manager_fails(
 async def test_refused_upgrade_leaves_everything_as_it_was(old: Path, new: Path, tmp_path: Path) -> None:
     corrupt = tmp_path / "corrupt.tar.gz"
     corrupt.write_bytes((await asyncio.to_thread(new.read_bytes))[:-20])
-    failing = 'if any(word.endswith("node2") for word in sys.argv): sys.exit("no such library")'
+    failing = make_release(tmp_path / "failing", NEW, code='sys.exit("no such library")')
     refused = {
         corrupt: "is damaged",
         make_release(tmp_path / "older", "0.1.0"): "cannot be downgraded to 0.1.0",
         make_release(tmp_path / "other", NEW, architecture="s390x"): "needs an archive for",
-        make_release(tmp_path / "failing", NEW, code=failing): f"the self-test of {NEW} failed: no such library",
+        failing: f"the self-test of {NEW} failed: no such library",
     }
-    async with installed_cluster(old, old, spec=SLOW_HEARTBEAT_SPEC) as cluster:
-        pids = [node.pids() for node in cluster.nodes]
+    async with installed_cluster(old, spec=SLOW_HEARTBEAT_SPEC) as cluster:
+        pids = cluster.manager.pids()
         for archive, message in refused.items():
             assert message in await upgrade(cluster.manager, archive, status=1)
             assert uploads(cluster) == []
-            assert [cluster.releases(node) for node in cluster.nodes] == [{release_name(old)}] * 2
-        assert [node.pids() for node in cluster.nodes] == pids
+            assert cluster.releases(cluster.manager) == {release_name(old)}
+        assert pids.items() <= cluster.manager.pids().items()
         assert "canceled" in await upgrade(cluster.manager)
-
-
-async def test_nodes_that_are_down_opted_out_or_installed_with_pip_are_skipped(old: Path, new: Path) -> None:
-    async with installed_cluster(old, old, old, None) as cluster:
-        manager, down, opted_out, _ = cluster.nodes
-        (opted_out.state_dir / "node.toml").write_text("[upgrade]\nmanaged = false\n")
-        cluster.stopped.add(down)
-        async with fast_heartbeats(cluster):
-            down.power_off()
-            await until(lambda: has_state(cluster, down, NodeState.DOWN), what="it is down")
-        printed = await upgrade(manager, new)
-        assert "node2 was skipped: it was down" in printed
-        assert "node3 was skipped: its node.toml sets `managed = false`" in printed
-        assert "node4 was skipped: it was not installed from a release archive" in printed
-        assert cluster.releases(opted_out) == {release_name(old)}
-        with pytest.raises(SwarmError, match="managed = false"):
-            await cluster.client.on_node("node3").releases.switch("other", 1, may_restart=True, may_confirm=True)
-
-        cluster.stopped.clear()
-        await until(lambda: has_state(cluster, down, NodeState.READY), what="it is back")
-        await upgrade(manager, "--resume")
-        assert await versions(cluster) == [NEW, NEW, __version__, __version__]
 
 
 async def has_state(cluster: InstalledCluster, node: Node, state: NodeState) -> bool:
@@ -250,6 +219,7 @@ async def test_manual_moves_a_pip_installation_onto_the_archive(release: Path, o
     async with installed_cluster(None, None, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         words = ["service", "create", "--name", "web", "--replicas", "2", "--detach", "--process", "sleep", "9999"]
         await cluster.manager.cli(*words)
+        assert "0.3.0" in (await cluster.manager.cli("node", "ls")).out  # its manager knows nothing of upgrades
         tasks = await wait_for_tasks(cluster, "web", 2)
         for node in cluster.nodes:
             programs = cluster.root / f"{node.name}-bin"

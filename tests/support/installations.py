@@ -18,11 +18,18 @@ from pathlib import Path
 from typing import Final
 
 from scripts.archive import write_launchers
-from scripts.cluster import ROOT, Cluster, Node
+from scripts.cluster import ROOT, Cluster, Node, until
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.provision.archive import Manifest, pack, read_archive
 
+IS_DAEMON: Final = '"--addr" in sys.argv and sys.argv[0].endswith("swarmpyd")'
+"""A condition for `failing_if` that holds in a node's swarmpyd, but not in its self-test."""
 _RESTART_DELAY_S: Final = 0.2
+
+
+def failing_if(condition: str) -> str:
+    """Return code for `make_release` that makes a process fail at its start if a Python expression is true."""
+    return f"if {condition}: sys.exit(1)"
 
 
 def make_release(directory: Path, version: str, *, code: str = "", architecture: str = platform.machine()) -> Path:
@@ -79,6 +86,18 @@ class InstalledCluster(Cluster):
 
     def releases(self, node: Node) -> set[str]:
         return {path.name for path in (self.top(node) / "releases").iterdir()}
+
+    async def kill_leader(self) -> None:
+        """Kill the leader's manager process, which its swarmpyd then restarts."""
+
+        async def attempt() -> int:
+            leader = await self.leader()
+            try:
+                return await asyncio.to_thread(leader.kill, "manager")
+            except (RuntimeError, ProcessLookupError):  # the upgrade has just stopped it
+                return 0
+
+        await until(attempt, what="the leader is killed")
 
     async def supervise(self) -> None:
         with self._notify_socket:
