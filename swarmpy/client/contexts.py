@@ -89,6 +89,9 @@ def parse_ssh_host(text: str, default_user: str = "", syntax: str = URL_FORMAT) 
     """Parse `[USER@]HOST[:PORT]`. An error advises to use `syntax`."""
     if ":" in text.rpartition("@")[0]:
         raise invalid("a context URL cannot contain a password: use an SSH key, or type the password when ssh asks")
+    user, at, address = text.rpartition("@")
+    if _is_ipv6(address) and re.fullmatch(_HOST, bracketed := f"{user}{at}[{address}]", re.ASCII):
+        raise invalid(f"invalid SSH host {text!r}: write an IPv6 address in brackets: {bracketed}")
     found = re.fullmatch(_HOST, text, re.ASCII)
     if found is None or (found["ipv6"] and not _is_ipv6(found["ipv6"])):
         raise invalid(f"invalid SSH host {text!r}: use {syntax}")

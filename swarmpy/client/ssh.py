@@ -85,8 +85,12 @@ def connect_options(configuration: str) -> tuple[str, ...]:
     return () if is_custom else ("ConnectTimeout=5",)
 
 
-def exit_error(host: SshHost, status: int, stderr: str, *, was_connected: bool) -> SwarmError:
-    """Explain why ssh exited. The error is not retryable, because hosts ban clients that repeat a failed login."""
+def exit_error(host: SshHost, status: int, stderr: str, *, was_connected: bool, prompts: bool = True) -> SwarmError:
+    """Explain why ssh exited. The error is not retryable, because hosts ban clients that repeat a failed login.
+
+    Args:
+        prompts: whether ssh was allowed to ask for a password or a passphrase.
+    """
     lines = [line.strip() for line in stderr.splitlines() if line.strip()]
     detail = "".join(filter(str.isprintable, lines[-1]))[:MAX_DETAIL_LENGTH].rstrip(".") if lines else ""
     detail = detail or f"ssh exited with status {status}"
@@ -105,6 +109,8 @@ def exit_error(host: SshHost, status: int, stderr: str, *, was_connected: bool) 
     elif "Permission denied (" in stderr or "Too many authentication failures" in stderr:
         code = Code.PERMISSION_DENIED
         message = f"the SSH login was refused ({detail}): check the user and your key with `{login}`"
+        if not prompts:
+            message += ". No password can be typed here, so load a key with a passphrase into your agent with `ssh-add`"
     else:
         code, message = Code.UNAVAILABLE, f"cannot connect ({detail}): check that `{login}` works"
     return SwarmError(code, message, retryable=False)
@@ -245,7 +251,7 @@ class SshConnection:
         with (self._directory / "stderr").open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_RESPONSE_BYTES))
             stderr = file.read().decode(errors="replace")
-        return exit_error(self._host, status, stderr, was_connected=self._was_connected)
+        return exit_error(self._host, status, stderr, was_connected=self._was_connected, prompts=self._prompts)
 
 
 def _wait_or_kill(process: subprocess.Popen[bytes]) -> int:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy.addresses import Address, is_ip_address
+from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address
 from swarmpy.errors import precondition
 from swarmpy.provision.archive import ReleaseArchive, version_key
 from swarmpy.units import human_bytes, human_duration
@@ -17,6 +17,7 @@ MAX_CLOCK_ERROR_S: Final = 60.0
 MIN_STATE_BYTES: Final = 1 << 30
 REQUIRED_PACKAGES: Final = ("containerd", "runc")
 """Without the other packages, a node runs and reports the feature that it lacks."""
+MAX_QUOTE_LENGTH: Final = 80
 
 
 class HostFacts(msgspec.Struct, frozen=True):
@@ -24,7 +25,11 @@ class HostFacts(msgspec.Struct, frozen=True):
 
     Attributes:
         login_address: the host's own end of the SSH connection.
-        route_address: its address on the route to the peer that it was asked about.
+        login_path: the PATH of SSH commands.
+        startup_output: what the login shell prints before it runs a command.
+        addresses: `INTERFACE=ADDRESS` for each of its addresses; empty if it lacks `ip`.
+        peer_address: what the peer that it was asked about resolves to there.
+        route_address: its address on the route to that peer.
         probes: `open`, `closed` or `blocked` for each of that peer's ports.
         has_identity: it has joined a swarm, whether or not swarmpyd is running.
         node_state: Docker's `LocalNodeState`, or `stopped`; empty unless it `is_installed`.
@@ -40,7 +45,12 @@ class HostFacts(msgspec.Struct, frozen=True):
     has_systemd: bool = False
     has_apt: bool = False
     missing_packages: str = ""
+    hostname: str = ""
     login_address: str = ""
+    login_path: str = ""
+    startup_output: str = ""
+    addresses: str = ""
+    peer_address: str = ""
     route_address: str = ""
     listening_ports: str = ""
     probes: str = ""
@@ -50,6 +60,20 @@ class HostFacts(msgspec.Struct, frozen=True):
     node_id: str = ""
     node_role: str = ""
     node_state: str = ""
+
+
+class FirstAddresses(NamedTuple):
+    """The address options of `swarm init`."""
+
+    advertise: Address | None = None
+    listen: Address | None = None
+    data_path: Address | None = None
+
+    @property
+    def control_port(self) -> int:
+        """The port on which the manager will listen."""
+        address = self.listen or self.advertise
+        return address.port if address else CONTROL_PORT
 
 
 def parse_facts(lines: Mapping[str, str]) -> HostFacts:
@@ -69,6 +93,49 @@ def node_address(facts: HostFacts, *, has_peer: bool) -> str:
     choices = (facts.login_address if is_ipv4_login else "", facts.route_address, facts.login_address)
     usable = (ipaddress.ip_address(text) for text in choices if is_ip_address(text))
     return next((str(one) for one in usable if not (one.is_loopback or one.is_link_local)), "")
+
+
+def own_address(facts: HostFacts, name: str) -> str:
+    """Return the host's address that `name` is, or the IPv4 address of the interface `name`; empty if there is none."""
+    wanted = str(ipaddress.ip_address(name)) if is_ip_address(name) else ""
+    for interface, _, address in (pair.partition("=") for pair in facts.addresses.split()):
+        if is_ip_address(address) and (address == wanted or (interface == name and "." in address)):
+            return address
+    return ""
+
+
+def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str) -> Iterator[str]:
+    """Check the address options against the host, whose peer in `facts` must be the advertised one.
+
+    Behind NAT, the advertised address is not the host's own. It is accepted if the user has logged in to it, or has
+    also named a listen address.
+    """
+    if not facts.addresses:
+        return
+    usable = (pair for pair in facts.addresses.split() if not pair.startswith("lo=") and "=fe80:" not in pair)
+    choices = f"choose from {', '.join(usable)}"
+    if options.advertise and not own_address(facts, name := options.advertise.host):
+        if not is_ip_address(name):
+            if not facts.peer_address:
+                yield f"--advertise-addr {name} is neither an interface nor a name that resolves there: {choices}"
+        elif name != login_name and not options.listen:
+            yield f"--advertise-addr {name} is not one of its addresses: {choices}; behind NAT, add --listen-addr"
+    listen = options.listen if options.listen and options.listen.host not in ("0.0.0.0", "::") else None
+    for flag, address in (("--listen-addr", listen), ("--data-path-addr", options.data_path)):
+        if address and not own_address(facts, address.host):
+            yield f"{flag} {address.host} is not one of its addresses or interfaces: {choices}"
+
+
+def login_problems(facts: HostFacts) -> Iterator[str]:
+    """Check that a context will reach the node through this login."""
+    if facts.startup_output:
+        text = "".join(filter(str.isprintable, " ".join(facts.startup_output.split())))[:MAX_QUOTE_LENGTH]
+        yield (
+            f'its shell\'s startup files print "{text}" for SSH commands: make files such as ~/.bashrc print only in '
+            "interactive shells"
+        )
+    if not facts.is_installed and "/usr/local/bin" not in (one.rstrip("/") for one in facts.login_path.split(":")):
+        yield "/usr/local/bin is not in the PATH of SSH commands there: add it in the shell's startup files"
 
 
 def archive_for(facts: HostFacts, archives: Sequence[ReleaseArchive]) -> ReleaseArchive | None:
@@ -118,7 +185,10 @@ def port_problems(facts: HostFacts, own_ports: Sequence[int], peer_ports: Sequen
             yield f"port {port}/tcp is in use, perhaps by Docker Swarm: stop the program that `ss -ltnp` shows"
     for address, result in zip(peer_ports, facts.probes.split(), strict=False):
         if result != "open":
-            yield f"it cannot connect to the manager at {address}: allow {address.port}/tcp in the manager's firewall"
+            yield (
+                f"it cannot connect to the manager at {address}: allow {address.port}/tcp in the manager's firewall, "
+                "and check that this host has a route to that address"
+            )
 
 
 def unknown_membership(facts: HostFacts) -> str:

@@ -8,6 +8,7 @@ top=/opt/swarmpy
 state=/var/lib/swarmpy
 unit=/etc/systemd/system/swarmpyd.service
 options=/etc/default/swarmpyd
+unfinished=$top/.unfinished-packages
 
 fail() { echo "$*" >&2; exit 1; }
 has() { command -v "$1" >/dev/null; }
@@ -28,9 +29,14 @@ free_bytes() {
     df -Pk "$directory" | awk 'NR == 2 { printf "%.0f", $4 * 1024 }'
 }
 
+# resolve NAME: print the address of an interface or a host.
+resolve() {
+    { ip -o -4 address show dev "$1" | awk '{ print $4 }'; getent ahosts "$1"; } 2>/dev/null | sed -n '1s,[/ ].*,,p'
+}
+
 # source_address HOST: print this host's address on its route to HOST. No packet is sent.
 source_address() {
-    target=$(getent ahosts "$1" | awk 'NR == 1 { print $1 }')
+    target=$(resolve "$1")
     ip route get "${target:-$1}" 2>/dev/null | sed -n 's/.* src \([^ ]*\).*/\1/p'
 }
 
@@ -49,6 +55,7 @@ facts() {
     shift
     echo "time_s=$(date +%s)"
     echo "kernel=$(uname -s)"
+    echo "hostname=$(uname -n)"
     echo "architecture=$(uname -m)"
     echo "system=$(sed -n 's/^PRETTY_NAME="\{0,1\}\([^"]*\).*/\1/p' /etc/os-release)"
     echo "glibc=$(getconf GNU_LIBC_VERSION 2>/dev/null | cut -d' ' -f2)"
@@ -58,6 +65,9 @@ facts() {
     echo "free_program_bytes=$(free_bytes "$top")"
     echo "free_state_bytes=$(free_bytes "$state")"
     echo "login_address=$(echo "${SSH_CONNECTION:-}" | cut -d' ' -f3)"
+    echo "login_path=${LOGIN_PATH:-}"
+    echo "addresses=$(ip -o address 2>/dev/null | awk '{ sub(/\/.*/, "", $4); printf "%s=%s ", $2, $4 }')"
+    echo "peer_address=$(resolve "$peer")"
     echo "route_address=$(source_address "$peer")"
     echo "listening_ports=$(ss -Hltn 2>/dev/null | awk '{ sub(/.*:/, "", $4); printf "%s ", $4 }')"
     echo "probes=$(for port; do probe "$peer" "$port"; done | cut -d= -f2 | tr '\n' ' ')"
@@ -75,7 +85,7 @@ node_state={{.Swarm.LocalNodeState}}' 2>/dev/null || echo "node_state=stopped"
 # unpack NAME SHA256: turn the uploaded archive into the release NAME, which is complete whenever it exists.
 unpack() {
     cd "$top/releases"
-    trap 'rm -rf .upload .partial; cd /; rmdir "$top/releases" "$top" 2>/dev/null || true' EXIT
+    trap 'rm -rf .upload .partial' EXIT
     echo "$2  .upload" | sha256sum --check --status || fail "the archive was damaged in transit: try again"
     rm -rf .partial
     mkdir .partial
@@ -85,31 +95,48 @@ unpack() {
     [ -d "$1" ] || mv .partial "$1"
 }
 
-install_packages() {
-    packages=$(missing_packages)
-    if [ -z "$packages" ] || ! has apt-get; then return; fi
-    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
-    # On a server that has just booted, automatic updates may hold the locks. `update` cannot wait for its own.
-    tries=0
-    until apt-get -qq update >&2; do
-        [ $((tries += 1)) -lt 12 ] || fail "apt-get update failed: check this host's package sources"
-        sleep 5
-    done
-    # shellcheck disable=SC2086
-    apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends $packages >&2 ||
-        fail "cannot install $packages: check this host's package sources, or run \`dpkg --configure -a\`"
-    # The node runs its own instances of these.
-    for package in $packages; do
+# The node runs its own instances of these packages' programs.
+disable_services() {
+    for package; do
         case $package in containerd | haproxy) systemctl disable --quiet --now "$package" ;; esac
     done
 }
 
-# activate NAME ADDRESS: make a release the current one. /usr/local/bin/swarmpyd comes last, since it marks the end.
+# apt's output is captured, so that it continues if the connection is lost. If it is stopped nevertheless, the next run
+# finds the programs, and only $unfinished tells it that their packages are ours to complete and disable.
+# shellcheck disable=SC2086
+install_packages() {
+    packages=$(missing_packages)
+    if [ -e "$unfinished" ]; then packages="$(cat "$unfinished") $packages"; fi
+    if [ -z "$packages" ] || ! has apt-get; then return; fi
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+    # On a server that has just booted, automatic updates may hold the locks. `update` cannot wait for its own.
+    # Any other error may concern a source that we do not need.
+    tries=0
+    until updated=$(apt-get -qq update 2>&1); do
+        case $updated in *"Could not get lock"*) [ $((tries += 1)) -lt 12 ] || break ;; *) break ;; esac
+        sleep 5
+    done
+    echo "$packages" >"$unfinished"
+    sync "$unfinished"
+    if ! installed=$(apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends --no-remove $packages 2>&1)
+    then
+        if [ "$(missing_packages)" = "$packages" ]; then rm "$unfinished"; else disable_services $packages || true; fi
+        for output in "$updated" "$installed"; do
+            printf '%s\n' "$output" | grep -E -m 1 '^(E: |dpkg: error)' >&2 || true
+        done
+        fail "cannot install ${packages% }: check this host's package sources, or run \`dpkg --configure -a\`"
+    fi
+    disable_services $packages
+    rm "$unfinished"
+}
+
+# activate NAME OPTIONS: make a release the current one. /usr/local/bin/swarmpyd comes last, since it marks the end.
 activate() {
     ln -sfn "releases/$1" "$top/current"
     if [ -n "$2" ] && [ ! -e "$options" ]; then
         mkdir -p "${options%/*}"
-        echo "SWARMPYD_OPTIONS=\"--addr $2\"" >"$options"
+        echo "SWARMPYD_OPTIONS=\"$2\"" >"$options"
     fi
     cp "$top/current/swarmpyd.service" "$unit"
     getent group swarmpy >/dev/null || groupadd --system swarmpy
@@ -124,12 +151,17 @@ start() {
     systemctl enable --quiet --now swarmpyd || fail "swarmpyd did not start: see \`journalctl -u swarmpyd\`"
 }
 
-# install_release NAME SHA256 ADDRESS
-install_release() {
+# install_release NAME SHA256 OPTIONS: install the uploaded archive, or remove it again. OPTIONS are swarmpyd's.
+install_release() (
+    # The run before this one may have lost its connection, and still be at work.
+    exec 9<"$top"
+    flock --wait 900 9 || fail "an earlier installation is still running there: wait for its apt-get to end"
+    release=$top/releases/$1
+    trap '[ -L "$top/current" ] || { rm -rf "$release"; rmdir "$top/releases" "$top" 2>/dev/null || true; }' EXIT
     (unpack "$1" "$2")
-    install_packages
+    install_packages 9<&-
     activate "$1" "$3"
-}
+)
 
 # download_and_join URL NAME SHA256 MANAGER_HOST MANAGER_ADDRESS TOKEN: the whole installation, for cloud-init.
 download_and_join() {
@@ -140,7 +172,8 @@ download_and_join() {
         else
             wget --no-verbose --output-document "$top/releases/.upload" "$1"
         fi
-        install_release "$2" "$3" "$(source_address "$4")"
+        address=$(source_address "$4")
+        install_release "$2" "$3" "${address:+--addr $address}"
     fi
     start
     [ -e "$state/worker/identity.msgpack" ] || swarmpy swarm join --token "$6" "$5"

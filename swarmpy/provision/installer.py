@@ -16,7 +16,7 @@ from typing import Final, Self, TypeVar
 
 import msgspec
 
-from swarmpy.addresses import CONTROL_PORT, Address, bootstrap_address, is_ip_address, parse_address
+from swarmpy.addresses import CONTROL_PORT, Address, bootstrap_address, parse_address
 from swarmpy.client import Client, TaskFilter
 from swarmpy.client.contexts import RemoteContext, SshHost
 from swarmpy.client.remote import ContextConnection, RemoteSockets
@@ -26,7 +26,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
 from swarmpy.provision import checks
 from swarmpy.provision.archive import ReleaseArchive, find_archives, version_key
-from swarmpy.provision.checks import HostFacts
+from swarmpy.provision.checks import FirstAddresses, HostFacts
 from swarmpy.provision.shell import HostShell, script
 
 T = TypeVar("T")
@@ -79,6 +79,7 @@ class Installer:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._shell.close()
         self._scratch.cleanup()
 
     def connect(self, host: SshHost) -> Client:
@@ -87,24 +88,25 @@ class Installer:
         remote = RemoteSockets(connection, close_connection=True)
         return Client(remote.sockets, clock=self._clock, remote=remote)
 
-    async def prepare_first(self, login: SshHost, advertised: Address | None) -> bool:
+    async def prepare_first(self, login: SshHost, addresses: FirstAddresses) -> bool:
         """Install and start the node that will create a swarm. Return False if it already is a manager.
 
         Raises:
             SwarmError: FAILED_PRECONDITION with all problems of the host.
         """
-        peer = advertised.host if advertised and is_ip_address(advertised.host) else ""
-        hosts = await self._examine([login], peer, ())
+        hosts = await self._examine([login], addresses.advertise.host if addresses.advertise else "", ())
         for host in hosts.values():
-            if not isinstance(host, _Host):
+            if not isinstance(host, _Host) or checks.unknown_membership(host.facts):
                 continue
             if not host.facts.node_id:
-                host.problems += checks.port_problems(host.facts, _manager_ports(advertised), ())
+                host.problems += checks.address_problems(host.facts, addresses, login.name)
+                host.problems += checks.port_problems(host.facts, _manager_ports(addresses.control_port), ())
             elif host.facts.node_role != enum_name(NodeRole.MANAGER):
                 host.problems.append("it is a worker of a swarm: run `swarmpy swarm leave` there first")
         (first,) = await self._require_usable(hosts)
         if not first.facts.node_id:
-            await self._install(first)
+            data_address = checks.own_address(first.facts, addresses.data_path.host) if addresses.data_path else ""
+            await self._install(first, data_address)
         return not first.facts.node_id
 
     async def add(self, cluster: Client, logins: Sequence[SshHost], role: NodeRole) -> dict[SshHost, SwarmError]:
@@ -123,7 +125,7 @@ class Installer:
             if host.facts.node_id:
                 host.problems += _membership_problems(nodes.get(host.facts.node_id), role)
                 return
-            own_ports = _manager_ports(None) if role is NodeRole.MANAGER else ()
+            own_ports = _manager_ports(CONTROL_PORT) if role is NodeRole.MANAGER else ()
             host.problems += checks.port_problems(host.facts, own_ports, peer_ports)
             if own_ports and manager_login and host.address:
                 found = await self._shell.call(manager_login, "probe", host.address, str(CONTROL_PORT))
@@ -134,6 +136,7 @@ class Installer:
             if isinstance(host, _Host):
                 await check(host)
         hosts = await self._require_usable(examined, _oldest_manager_version(nodes.values()))
+        self._warn_of_shared_hostnames([host for host in hosts if not host.facts.node_id], nodes.values())
         # Raft takes one change of its members at a time.
         joining = asyncio.Semaphore(1 if role is NodeRole.MANAGER else MAX_PARALLEL_HOSTS)
 
@@ -174,6 +177,8 @@ class Installer:
                 "`swarmpy swarm leave --force` erases the swarm"
             )
         if facts.node_id:
+            if problem := next(checks.login_problems(facts), ""):
+                raise precondition(problem)
             async with connect() as cluster:
                 await self._remove_worker(cluster, login, facts.node_id)
         if not (facts.is_installed or facts.has_archive or with_data):
@@ -191,6 +196,7 @@ class Installer:
             lines = await self._shell.call(login, "facts", peer or _ANY_REMOTE_ADDRESS, *map(str, peer_ports))
             facts = checks.parse_facts(lines)
             host = _Host(login, facts, checks.node_address(facts, has_peer=bool(peer)))
+            host.problems += checks.login_problems(facts)
             host.problems += checks.clock_problems(facts, asked_at, self._clock.now())
             host.problems += filter(None, [checks.unknown_membership(facts)])
             return host
@@ -219,7 +225,17 @@ class Installer:
             raise precondition("\n  ".join(("nothing was changed, because of these problems:", *lines)))
         return hosts
 
-    async def _install(self, host: _Host) -> None:
+    def _warn_of_shared_hostnames(self, new: Sequence[_Host], nodes: Iterable[Node]) -> None:
+        names = Counter([*(host.facts.hostname for host in new), *(node.description.hostname for node in nodes)])
+        for host in new:
+            if names[host.facts.hostname] > 1:
+                self._report(
+                    host.login,
+                    f"Warning: another node has its hostname, {host.facts.hostname}, so commands will need their IDs: "
+                    "run `hostnamectl set-hostname NAME` and `systemctl restart swarmpyd` there",
+                )
+
+    async def _install(self, host: _Host, data_address: str = "") -> None:
         if not host.facts.is_installed:
             archive = checks.archive_for(host.facts, self._archives)
             assert archive is not None, "the checks require one"
@@ -227,7 +243,9 @@ class Installer:
             await self._shell.upload(host.login, archive.path)
             packages = host.facts.missing_packages.split() if host.facts.has_apt else []
             self._report(host.login, f"installing {', '.join(('swarmpy', *packages))}")
-            await self._shell.call(host.login, "install_release", archive.directory_name, archive.sha256, host.address)
+            addresses = {"--addr": host.address, "--data-addr": data_address}
+            options = " ".join(f"{flag} {address}" for flag, address in addresses.items() if address)
+            await self._shell.call(host.login, "install_release", archive.directory_name, archive.sha256, options)
         await self._shell.call(host.login, "start")
 
     async def _join(self, cluster: Client, host: _Host, role: NodeRole) -> str:
@@ -295,9 +313,8 @@ async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]])
     return [task.result() for task in tasks]
 
 
-def _manager_ports(advertised: Address | None) -> tuple[int, int]:
-    control = advertised or Address("", CONTROL_PORT)
-    return control.port, bootstrap_address(control).port
+def _manager_ports(control_port: int) -> tuple[int, int]:
+    return control_port, bootstrap_address(Address("", control_port)).port
 
 
 def _oldest_manager_version(nodes: Iterable[Node]) -> str:

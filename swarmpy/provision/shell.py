@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import shlex
 import shutil
+import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 from importlib import resources
@@ -13,7 +14,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from swarmpy.client.contexts import SshHost
-from swarmpy.client.ssh import exit_error, ssh_arguments
+from swarmpy.client.ssh import EXIT_TIMEOUT_S, exit_error, make_socket_directory, ssh_arguments
 from swarmpy.errors import Code, SwarmError, precondition
 
 CALL_TIMEOUT_S: Final = 1200.0
@@ -25,10 +26,15 @@ UPLOAD_PATH: Final = "/opt/swarmpy/releases/.upload"
 
 _SSH_FAILED: Final = 255
 _NO_SUDO: Final = 77
+_STARTED: Final = "swarmpy-started"
+"""The first output of every command. Anything before it comes from the login itself."""
+# The login shell parses this, and may be fish or csh: it must need no quoting but one pair of single quotes.
 _AS_ROOT: Final = (
-    f'[ "$(id -u)" != 0 ] || exec "$@"; sudo -n true || exit {_NO_SUDO}; '
-    'exec sudo -n env "SSH_CONNECTION=$SSH_CONNECTION" "$@"'
+    f'echo {_STARTED}; export LOGIN_PATH="$PATH"; [ "$(id -u)" -ne 0 ] || exec "$@"; sudo -n true || exit {_NO_SUDO}; '
+    'exec sudo -n env "SSH_CONNECTION=$SSH_CONNECTION" "LOGIN_PATH=$PATH" "$@"'
 )
+_OPTIONS: Final = ("ConnectTimeout=15", "ControlMaster=auto", "ControlPersist=60")
+"""Calls share one login, since firewalls limit their rate. If this process is killed, the login ends a minute later."""
 
 
 def script(function: str, *arguments: str) -> str:
@@ -40,6 +46,8 @@ def script(function: str, *arguments: str) -> str:
 class HostShell:
     """Runs commands as root on hosts. Logins need a key or an agent, since several run at a time.
 
+    Call `close` to log out.
+
     Args:
         prompts: whether ssh may ask on the terminal to accept an unknown host key.
     """
@@ -50,9 +58,21 @@ class HostShell:
             raise precondition("ssh is not installed on this machine: install the OpenSSH client")
         self._program, self._environ, self._prompts = program, environ, prompts
         self._terminal = asyncio.Lock()
+        self._directory = make_socket_directory()
+        self._sockets: dict[SshHost, Path] = {}
+
+    def close(self) -> None:
+        for host, path in self._sockets.items():
+            if path.exists():
+                command = [self._program, "-O", "exit", *ssh_arguments(host, path, (), ())[:-1]]
+                with contextlib.suppress(subprocess.TimeoutExpired):  # the login then ends when it has been idle
+                    subprocess.run(command, capture_output=True, env=self._environ, timeout=EXIT_TIMEOUT_S, check=False)
+        shutil.rmtree(self._directory, ignore_errors=True)
 
     async def call(self, host: SshHost, function: str, *arguments: str) -> dict[str, str]:
         """Call a function of `host.sh`, and return the `NAME=VALUE` lines that it printed.
+
+        If the login shell printed anything, that is added as `startup_output`.
 
         Raises:
             SwarmError: the login, sudo or the function failed.
@@ -66,7 +86,9 @@ class HostShell:
                     raise
                 async with self._terminal:  # the host key may just be new; ask about one host at a time
                     output = await self._run(host, ("sh",), text, CALL_TIMEOUT_S, is_batch=False)
-        return dict(line.strip().split("=", 1) for line in output.splitlines() if "=" in line)
+        startup, _, output = output.partition(f"{_STARTED}\n")
+        lines = dict(line.strip().split("=", 1) for line in _printable(output).splitlines() if "=" in line)
+        return lines | ({"startup_output": startup} if startup else {})
 
     async def upload(self, host: SshHost, archive: Path) -> None:
         """Copy an archive to where `install_release` expects it."""
@@ -77,8 +99,10 @@ class HostShell:
     async def _run(
         self, host: SshHost, command: Sequence[str], stdin: IO[bytes], timeout_s: float, *, is_batch: bool = True
     ) -> str:
-        options = ("ConnectTimeout=15", *(("BatchMode=yes",) if is_batch else ()))
-        arguments = ssh_arguments(host, Path("none"), options, ("sh", "-c", _AS_ROOT, "sh", *command))
+        # With a typed password or passphrase, only the installation would work, and not the later login to the node.
+        options = (*_OPTIONS, "BatchMode=yes" if is_batch else "NumberOfPasswordPrompts=0")
+        path = self._sockets.setdefault(host, self._directory / str(len(self._sockets)))
+        arguments = ssh_arguments(host, path, options, ("sh", "-c", _AS_ROOT, "sh", *command))
         stdin.seek(0)
         with tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
             process = await asyncio.create_subprocess_exec(
@@ -93,22 +117,35 @@ class HostShell:
                 with contextlib.suppress(ProcessLookupError):
                     process.kill()
                 await process.wait()
-            if status:
-                raise _explain(host, status, _tail(stderr))
-            return _tail(stdout)
+            output = _tail(stdout)
+            if status or _STARTED not in output:
+                raise _explain(host, status, _printable(output), _printable(_tail(stderr)))
+            return output
 
 
 def _tail(file: IO[bytes]) -> str:
     file.seek(max(0, file.seek(0, 2) - MAX_OUTPUT_BYTES))
-    text = file.read().decode(errors="replace")
+    return file.read().decode(errors="replace")
+
+
+def _printable(text: str) -> str:
     return "".join(character for character in text if character.isprintable() or character == "\n")
 
 
-def _explain(host: SshHost, status: int, stderr: str) -> SwarmError:
+def _last_lines(text: str) -> str:
+    return "; ".join([line.strip() for line in text.splitlines() if line.strip()][-MAX_ERROR_LINES:])
+
+
+def _explain(host: SshHost, status: int, stdout: str, stderr: str) -> SwarmError:
+    has_started = _STARTED in stdout
     if status == _SSH_FAILED:
-        return exit_error(host, status, stderr, was_connected=False)
-    detail = "; ".join([line.strip() for line in stderr.splitlines() if line.strip()][-MAX_ERROR_LINES:])
+        return exit_error(host, status, stderr, was_connected=has_started, prompts=False)
+    if not has_started:  # a forced command, no shell, or an expired password
+        detail = _last_lines(f"{stderr}\n{stdout}") or f"exit status {status}"
+        return precondition(
+            f"this login does not run commands ({detail}): log in as a user with a shell and sudo, as in USER@HOST"
+        )
     if status == _NO_SUDO:
-        message = f"cannot become root ({detail}): log in as root, or give this user sudo with NOPASSWD"
+        message = f"cannot become root ({_last_lines(stderr)}): log in as root, or give this user sudo with NOPASSWD"
         return SwarmError(Code.PERMISSION_DENIED, message)
-    return precondition(detail or f"a command exited with status {status}")
+    return precondition(_last_lines(stderr) or f"a command exited with status {status}")

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack, closing
+from subprocess import DEVNULL, PIPE
 
 import pytest
 
-from scripts.cluster import Namespaces
+from scripts.cluster import Namespaces, blocking_until
 from tests.support.servers import Server, make_archive
 from tests.support.sshd import Laptop, write_script
 
@@ -29,19 +31,18 @@ class Site:
             self.servers.append(Server(directory / str(number), self.network, number, self.laptop))
             stack.callback(self.servers[-1].power_off)
 
-    def cli(self, *arguments, status=0):
+    def start_cli(self, *arguments):
         command = [*self.network.locate(LAPTOP).nsenter, sys.executable, "-m", "swarmpy", *map(str, arguments)]
-        done = subprocess.run(
-            command,
-            cwd=self.laptop.directory,
-            env=self.laptop.environ,
-            input="",
-            capture_output=True,
-            text=True,
-            check=False,
+        laptop = self.laptop
+        return subprocess.Popen(
+            command, cwd=laptop.directory, env=laptop.environ, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, text=True
         )
-        assert done.returncode == status, done.stderr
-        return done.stdout + done.stderr
+
+    def cli(self, *arguments, status=0):
+        process = self.start_cli(*arguments)
+        out, err = process.communicate()
+        assert process.returncode == status, err
+        return out + err
 
     def nodes(self):
         return self.cli("node", "ls", "--format", "{{.Hostname}} {{.Addr}} {{.Status}} {{.ManagerStatus}}").splitlines()
@@ -60,6 +61,7 @@ def is_blank(server):
 def test_servers_become_a_swarm_and_leave_it_again(site):
     first, second, third = site.servers
     assert "2377-2378/tcp" in site.cli("swarm", "init", "--host", first.login)
+    assert first.logins() == 2  # `ufw limit` blocks the sixth in 30 s
     assert "already a manager" in site.cli("swarm", "init", "--host", first.login)
 
     # An installation that fails halfway is continued, and does not hold up the other hosts.
@@ -69,6 +71,7 @@ def test_servers_become_a_swarm_and_leave_it_again(site):
     assert is_blank(third)
     (third.programs / "sync").unlink()
     assert f"{third.login}: joined as a worker" in site.cli("node", "add", third.login)
+    assert second.logins() == 2
     assert site.nodes() == [
         f"server1 {first.address} Ready Leader",
         f"server2 {second.address} Ready Reachable",
@@ -123,6 +126,73 @@ def test_all_problems_are_reported_before_anything_is_changed(site):
     assert "host key has changed" in site.cli("node", "add", second.login, status=1)
 
 
+def test_logins_and_addresses_that_would_fail_after_installing_are_refused(site):
+    first, second, third = site.servers
+
+    def refusal(server, *options):
+        return site.cli("swarm", "init", "--host", server.login, *options, status=1)
+
+    foreign = site.network.address(7)
+    second.path("/run/.bashrc").write_text("printf node_id=hello; PATH=/usr/bin:/bin")
+    output = refusal(second, "--advertise-addr", foreign)
+    assert 'startup files print "node_id=hello"' in output
+    assert "/usr/local/bin is not in the PATH" in output
+    assert f"--advertise-addr {foreign} is not one of its addresses" in output
+
+    keys = third.path("/etc/authorized_keys")
+    keys.write_text(f'command="echo Please login as the user ubuntu.; echo; exit 142" {keys.read_text()}')
+    assert "does not run commands (Please login as the user ubuntu.): log in as" in refusal(third)
+
+    subprocess.run(["ssh-keygen", "-qp", "-P", "", "-N", "passphrase", "-f", site.laptop.directory / "key"], check=True)
+    assert "`ssh-add`" in refusal(first)
+    assert all(map(is_blank, site.servers))
+
+
+def test_new_packages_end_up_disabled_despite_a_broken_source_a_failure_and_an_interrupt(site):
+    server = site.servers[0]
+    init, enabled = ("swarm", "init", "--host", server.login), server.path("/run/enabled-haproxy")
+
+    def set_apt(install):
+        update = "echo 'E: The repository has no Release file.' >&2; exit 100"
+        write_script(server.programs / "apt-get", f'case "$*" in *update) {update} ;; *haproxy*) {install} ;; esac')
+
+    server.hide("haproxy")
+    set_apt("echo 'E: Unable to locate package haproxy' >&2; exit 100")
+    output = site.cli(*init, status=1)
+    assert ("no Release file" in output, "Unable to locate" in output, is_blank(server)) == (True, True, True)
+
+    unpack = f"cp /bin/false {server.programs}/haproxy; touch /run/enabled-haproxy"
+    set_apt(f"{unpack}; exit 100")
+    assert "dpkg --configure -a" in site.cli(*init, status=1)
+
+    enabled.unlink(missing_ok=True)
+    set_apt(f"{unpack}; until [ -e /run/continue ]; do sleep 0.05; done; echo Setting up haproxy")
+    with site.start_cli(*init) as process:
+        blocking_until(lambda: enabled.exists() or process.poll() is not None, what="apt-get runs")
+        process.send_signal(signal.SIGINT)
+        process.communicate()
+    assert enabled.exists()
+    server.path("/run/continue").touch()
+    blocking_until(lambda: not enabled.exists(), what="the installation continues by itself")
+    assert "is now a manager" in site.cli(*init)
+
+
+def test_a_shared_hostname_is_warned_about_and_a_locked_manager_adds_nothing(site):
+    first, second, third = site.servers
+    site.cli("swarm", "init", "--host", first.login, "--autolock")
+    write_script(second.programs / "uname", f'[ "$1" = -n ] && echo {first.name} || exec /bin/uname "$@"')
+    assert f"Warning: another node has its hostname, {first.name}" in site.cli("node", "add", second.login)
+
+    restart = "swarmpy system shutdown && flock /var/lib/swarmpy/lock true && systemctl enable --quiet --now swarmpyd"
+    command = [*site.network.locate(LAPTOP).nsenter, "ssh", first.login, restart]
+    subprocess.run(command, env=site.laptop.environ, stdin=DEVNULL, check=True)
+    assert "swarm unlock" in site.cli("node", "add", third.login, status=1)
+    assert site.cli("swarm", "init", "--host", first.login, status=1).endswith(
+        f"problems:\n  {first.login}: it is a locked manager: run `swarmpy swarm unlock` there\n"
+    )
+    assert is_blank(third)
+
+
 def test_the_printed_script_adds_one_node(site):
     first, second, _ = site.servers
     site.cli("swarm", "init", "--host", first.login)
@@ -132,6 +202,6 @@ def test_the_printed_script_adds_one_node(site):
     # The stand-in for curl records its URL, and copies the archive to the file that follows --output.
     write_script(second.programs / "curl", f'shift 7; echo "$2" >/run/url; cp {site.archive} "$1"')
     command = [*site.network.locate(LAPTOP).nsenter, "ssh", second.login, "sh /run/user-data && sh /run/user-data"]
-    subprocess.run(command, env=site.laptop.environ, stdin=subprocess.DEVNULL, check=True)
+    subprocess.run(command, env=site.laptop.environ, stdin=DEVNULL, check=True)
     assert second.path("/run/url").read_text() == f"{url}\n"
     assert [line.split()[:2] for line in site.nodes()] == [[one.name, one.address] for one in (first, second)]

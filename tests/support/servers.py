@@ -43,7 +43,8 @@ case "$*" in
     . /etc/default/swarmpyd
     setsid /usr/local/bin/swarmpyd --containerd off $SWARMPYD_OPTIONS </dev/null >>/run/swarmpyd.log 2>&1 &
     until /usr/local/bin/swarmpy info >/dev/null 2>&1; do sleep 0.2; done ;;
-daemon-reload | disable*) ;;
+daemon-reload) ;;
+disable*) rm -f "/run/enabled-$4" ;;
 *) exit 1 ;;
 esac
 """
@@ -72,7 +73,8 @@ class Server:
             f"HostKey {directory}/host_key\nPidFile none\nStrictModes no\nAuthorizedKeysFile /etc/authorized_keys\n"
             f"PermitUserRC no\nSetEnv HOME=/run PATH={self.programs}:/usr/local/bin:/usr/bin:/bin\n"
         )
-        log, sshd = directory / "log", Path(shutil.which("sshd") or "sshd").resolve()
+        self._log = log = directory / "log"
+        sshd = Path(shutil.which("sshd") or "sshd").resolve()
         isolate = ("unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc")
         command = (*network.locate(number).nsenter, *isolate, "sh", "-c", _BOOT, "sh", directory, self.name, sshd)
         with log.open("wb") as file:
@@ -87,6 +89,15 @@ class Server:
         """Run a shell script in the server's network and mount namespaces."""
         command = ("nsenter", f"--target={self._process.pid}", "--net", "--mount", "/bin/sh", "-c", script)
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    def logins(self) -> int:
+        return self._log.read_text().count("Accepted publickey")
+
+    def hide(self, program: str) -> None:
+        """Make the server lack a program that this machine may have."""
+        self.run(
+            f"for f in /usr/*bin/{program} /usr/local/*bin/{program}; do [ ! -f $f ] || mount -B /dev/null $f; done"
+        )
 
     def power_off(self) -> None:
         self._process.kill()

@@ -152,15 +152,17 @@ def _init_on_host(session: Session, flags: FlagValues, archives: Sequence[Path])
 
     from swarmpy.client.contexts import ContextStore
     from swarmpy.model.validate.cluster import validate_cluster_spec
+    from swarmpy.provision.checks import FirstAddresses
 
     spec, addresses = _apply_settings(ClusterSpec(), flags), _address_options(flags)
     if problems := validate_cluster_spec(spec):
         raise InvalidSpecError(problems)
-    advertised = flags.parse("advertise-addr", lambda text: parse_address(text, "the address"))
+    names = ("advertise-addr", "listen-addr", "data-path-addr")
+    parsed = FirstAddresses(*(flags.parse(name, lambda text: parse_address(text, "the address")) for name in names))
     (login,) = parse_logins([flags.text("host") or ""])
     context, store = context_for_first_host(session, login), ContextStore(session.environ)
     with open_installer(session, archives) as installer:
-        if asyncio.run(installer.prepare_first(login, advertised)):
+        if asyncio.run(installer.prepare_first(login, parsed)):
             initialized, first_key = _create_swarm(session, spec, addresses, lambda: installer.connect(login))
             session.echo(f"Swarm initialized: {login} ({initialized.node_id}) is now a manager.")
             if first_key:

@@ -41,6 +41,11 @@ def test_malformed_url_is_rejected(url: str) -> None:
     assert raised.value.code is Code.INVALID_ARGUMENT
 
 
+def test_ipv6_address_without_brackets_gets_a_hint() -> None:
+    with pytest.raises(SwarmError, match=r"in brackets: root@\[fd00::1\]$"):
+        parse_context("prod", "ssh://root@fd00::1")
+
+
 def test_password_is_rejected_without_being_shown() -> None:
     with pytest.raises(SwarmError, match="cannot contain a password") as raised:
         parse_context("prod", "ssh://ann:hunter2@m1")

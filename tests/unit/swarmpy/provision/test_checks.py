@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.addresses import parse_address
 from swarmpy.errors import SwarmError
 from swarmpy.provision import checks
 from swarmpy.provision.archive import Manifest, ReleaseArchive
@@ -49,6 +50,33 @@ def test_system_problems(changes, problems):
 )
 def test_node_address(login, route, has_peer, address):
     assert checks.node_address(replace(DEBIAN, login_address=login, route_address=route), has_peer=has_peer) == address
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ({"advertise": "10.0.0.2:2400", "listen": "0.0.0.0", "data_path": "eth0"}, ""),
+        ({"advertise": "FD00:0::2"}, ""),
+        ({"advertise": "eth0"}, ""),
+        ({"advertise": "203.0.113.2"}, ""),  # the user has logged in to it
+        ({"advertise": "203.0.113.3", "listen": "10.0.0.2"}, ""),
+        ({"advertise": "10.0.0.3"}, "not one of its addresses: choose from eth0=10.0.0.2, eth0=fd00::2;"),
+        ({"advertise": "eth1"}, "neither an interface nor a name"),
+        ({"listen": "203.0.113.2"}, "--listen-addr 203.0.113.2 is not"),
+        ({"data_path": "eth1"}, "--data-path-addr eth1 is not"),
+    ],
+)
+def test_address_problems(options, problem):
+    facts = replace(DEBIAN, addresses="eth0=10.0.0.2 eth0=fd00::2 eth0=fe80::2")
+    addresses = checks.FirstAddresses(**{name: parse_address(text, name) for name, text in options.items()})
+    found = list(checks.address_problems(facts, addresses, "203.0.113.2"))
+    assert [problem in text for text in found] == [True] * bool(problem), found
+
+
+@pytest.mark.parametrize("output", ["\n", "\x07", "\x1b[1mWelcome\n" * 100])
+def test_any_startup_output_is_a_problem_and_is_quoted_safely(output):
+    (problem,) = checks.login_problems(replace(DEBIAN, login_path="/bin:/usr/local/bin/", startup_output=output))
+    assert (problem.isprintable(), len(problem) < 250) == (True, True)
 
 
 def test_a_slow_login_is_not_taken_for_a_wrong_clock():
