@@ -43,10 +43,12 @@ HELPER_MODULES: Final = frozenset(
 """Modules in this directory that are not benchmarks."""
 
 REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
+    "archive": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "autoscaling": {"busybox": "busybox-static", "haproxy": "haproxy"},
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
     "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
+    "install": {"sshd": "openssh-server"},
     "overlay": {"wrk": "wrk", "nginx": "nginx-light", "curl": "curl"},
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "release": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},

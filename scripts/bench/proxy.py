@@ -24,7 +24,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -113,7 +113,7 @@ def main() -> int:
         )
     require(PACKAGES)
     with tempfile.TemporaryDirectory(prefix="proxy-bench-") as directory, contextlib.ExitStack() as stack:
-        targets = start(Path(directory), stack, args.wheel, args.cores)
+        targets = start(Path(directory), stack, {"ours": python_command(Path(directory), args.wheel)}, args.cores)
         results = measure(targets, args)
     for bench, samples in results.items():
         print(json.dumps(summarize(bench, samples)))
@@ -121,8 +121,10 @@ def main() -> int:
     return 0
 
 
-def start(directory: Path, stack: contextlib.ExitStack, wheel: Path | None, cores: int) -> list[Target]:
-    """Start backends and proxies; all are stopped with `stack`."""
+def start(
+    directory: Path, stack: contextlib.ExitStack, pythons: Mapping[str, Sequence[str]], cores: int
+) -> list[Target]:
+    """Start backends and proxies, and a data plane with each of the named `pythons`; all are stopped with `stack`."""
     directory.chmod(0o755)  # when started as root, nginx drops to another user
     backends = [free_port(), free_port()]
     cpus = f"0-{cores - 1}"
@@ -137,24 +139,24 @@ def start(directory: Path, stack: contextlib.ExitStack, wheel: Path | None, core
     (directory / "haproxy.cfg").write_text(configuration)
     haproxy = ["haproxy", "-db", "-q", "-f", str(directory / "haproxy.cfg")]
     peer = stack.enter_context(run_process(haproxy, cpus, [peer_port]))
-    tcp_port, http_port = free_port(), free_port()
-    state = directory / "state"
-    state.mkdir()
-    (state / "node.toml").write_text(f"[network]\nbalancer-processes = {cores}\n")
-    plane = ["-m", "swarmpy.worker.dataplane", "--state-dir", str(state), "--addr", ADDRESS, "--dns-port", "0"]
-    ours = stack.enter_context(
-        run_process([*python_command(directory, wheel), *plane, "--log-level", "warning"], cpus, [])
-    )
-    asyncio.run(configure(state / "run" / "dataplane.sock", backends, tcp_port, http_port))
     targets = [Target("direct", backends[0], nginx.pid), Target("haproxy", peer_port, peer.pid)]
-    targets.append(Target("ours", tcp_port, ours.pid))
+    targets.append(Target(f"haproxy{HTTP}", peer_http_port, peer.pid))
+    for name, python in pythons.items():
+        tcp_port, http_port = free_port(), free_port()
+        state = directory / name
+        state.mkdir()
+        (state / "node.toml").write_text(f"[network]\nbalancer-processes = {cores}\n")
+        plane = ["-m", "swarmpy.worker.dataplane", "--state-dir", str(state), "--addr", ADDRESS, "--dns-port", "0"]
+        ours = stack.enter_context(run_process([*python, *plane, "--log-level", "warning"], cpus, []))
+        asyncio.run(configure(state / "run" / "dataplane.sock", backends, tcp_port, http_port))
+        targets += [Target(name, tcp_port, ours.pid), Target(f"{name}{HTTP}", http_port, ours.pid)]
     if shutil.which("docker-proxy"):
         port = free_port()
         docker = f"exec docker-proxy -proto tcp -host-ip {ADDRESS} -host-port {port} -container-ip {ADDRESS}"
         # docker-proxy reports readiness on descriptor 3.
         command = ["sh", "-c", f"{docker} -container-port {backends[0]} 3>/dev/null"]
         targets.append(Target("docker", port, stack.enter_context(run_process(command, cpus, [port])).pid))
-    return [*targets, Target(f"haproxy{HTTP}", peer_http_port, peer.pid), Target(f"ours{HTTP}", http_port, ours.pid)]
+    return targets
 
 
 def python_command(directory: Path, wheel: Path | None) -> list[str]:

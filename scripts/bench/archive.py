@@ -1,0 +1,119 @@
+"""The release archive beside a pip installation and beside Docker: idle memory, `service ls` and the load balancer.
+
+    python -m scripts.bench archive [--rounds 9]
+
+The archive is the one of `make archive`, and the pip installation is the one that runs this benchmark. The methods are
+those of the benchmarks `idle`, `cli` and `proxy`. Docker's load balancer is docker-proxy.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import platform
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack
+from pathlib import Path
+from typing import Final
+
+from scripts.bench import cli, idle, proxy
+from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason
+from scripts.bench.report import median, print_table, report
+from scripts.cluster import ROOT, Cluster
+from swarmpy import __version__
+
+SERVICES: Final = 100
+CONNECTIONS: Final = 64
+COLUMNS: Final = ("archive", "pip", "docker")
+
+Figures = Mapping[str, float]
+"""One measurement, by the names in `COLUMNS`. Docker's is missing if it cannot run."""
+
+
+def built_archive() -> Path:
+    """Return the path of this version's archive, after building it if there is none."""
+    path = ROOT / f"dist/swarmpy-{__version__}-linux-{platform.machine()}.tar.gz"
+    if not path.exists():
+        subprocess.run([sys.executable, "-m", "scripts.archive"], cwd=ROOT, check=True)
+    return path
+
+
+def cluster_of(release: Path | None, workers: int = 0) -> Cluster:
+    """Return a cluster that runs an unpacked archive, or with None, the pip installation."""
+    if release is None:
+        return Cluster(workers=workers, environ=idle.environment())
+    # The script replaces `python -m swarmpy.daemon` with the archive's launcher.
+    wrap = ("env", "--unset=PYTHONPATH", "sh", "-c", 'shift 3; exec "$0" "$@"', str(release / "bin/swarmpyd"))
+    return Cluster(workers=workers, environ=idle.environment(), wrap=wrap)
+
+
+async def idle_memory_mb(release: Path) -> Figures:
+    figures = {}
+    for name, source in (("archive", release), ("pip", None)):
+        async with cluster_of(source, workers=1) as cluster:
+            await asyncio.sleep(idle.SETTLE_S)
+            figures[name] = sum(idle.memory_mb(pid)[0] for pid in cluster[1].processes())
+    if docker_unavailable_reason() is None:
+        figures["docker"], _, _ = await idle.measure_docker(windows=1, window_s=1.0)
+    return figures
+
+
+async def service_ls_ms(release: Path, rounds: int) -> Figures:
+    async with AsyncExitStack() as stack:
+        cluster = await stack.enter_async_context(cluster_of(release))
+        await cli.create_services(cluster.client, SERVICES)
+        commands: dict[str, Sequence[str | Path]] = {
+            "archive": (release / "bin/swarmpy", "--state-dir", cluster[0].state_dir),
+            "pip": (Path(sys.executable).with_name("swarmpy"), "--state-dir", cluster[0].state_dir),
+        }
+        if docker_unavailable_reason() is None:
+            (daemon,) = (await stack.enter_async_context(DockerSwarm(1))).daemons
+            for number in range(SERVICES):
+                task, mode = {"ContainerSpec": {"Image": "unused"}}, {"Replicated": {"Replicas": 0}}
+                await daemon.api.call(
+                    "POST", "/services/create", {"Name": f"s{number}", "TaskTemplate": task, "Mode": mode}
+                )
+            commands["docker"] = ("docker", "--host", f"unix://{daemon.socket}")
+        times: dict[str, list[float]] = {name: [] for name in commands}
+        for _ in range(rounds):
+            for name, command in commands.items():
+                times[name].append(cli.run_once([*command, "service", "ls"], SERVICES + 1))
+    return {name: median(taken) for name, taken in times.items()}
+
+
+def balancer_rates(release: Path, rounds: int) -> dict[str, Figures]:
+    """Return the requests per second of a TCP port, for each kind of load."""
+    pythons = {"archive": [str(release / "python/bin/python3"), "-I"], "pip": [sys.executable]}
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        targets = [target for target in proxy.start(Path(directory), stack, pythons, 1) if target.name in COLUMNS]
+        load = argparse.Namespace(rounds=rounds, seconds=1, connections=CONNECTIONS, cores=1)
+        results = proxy.measure(targets, load)
+    return {
+        bench: {name: median([sample.rate for sample in found]) for name, found in samples.items()}
+        for bench, samples in results.items()
+    }
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=9)
+    rounds = parser.parse_args().rounds
+    with tempfile.TemporaryDirectory() as directory:
+        release = Path(directory)
+        subprocess.run(["tar", "-xzf", built_archive(), "-C", release, "--strip-components=1"], check=True)
+        results = [
+            ("idle_rss", "MB", asyncio.run(idle_memory_mb(release))),
+            ("service_ls", "ms of CPU time", asyncio.run(service_ls_ms(release, rounds))),
+            *((bench, proxy.UNITS[bench], rates) for bench, rates in balancer_rates(release, rounds).items()),
+        ]
+    print_table(["", "unit", *COLUMNS], [(name, unit, *map(found.get, COLUMNS)) for name, unit, found in results])
+    for name, unit, found in results:
+        report(f"archive_{name}", found["archive"], found["pip"], unit, peer_is="pip", docker=found.get("docker"))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
