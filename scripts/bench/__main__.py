@@ -53,6 +53,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "release": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
     "routes": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
+    "upgrade": {"nginx": "nginx-light"},
 }
 """The external programs that each benchmark needs, with their Debian packages."""
 
