@@ -300,6 +300,14 @@ async def test_a_rebooting_node_is_not_shown_as_down():
     assert ("Rebooting" in page, "Down" in page, "reboot required" in page) == (True, False, True)
 
 
+async def test_node_page_shows_versions_and_the_progress_of_an_upgrade():
+    client = FakeClient(Node("n1", description=NodeDescription("one", engine_version="0.4.7")))
+    client.cluster.consensus = returning(replace(await client.cluster.consensus(1.0), upgrade="to 0.5.0, upgrading"))
+    async with dashboard(client) as (http, _, _):
+        page = (await get(http, "/nodes")).text
+    assert ("0.4.7" in page, "to 0.5.0, upgrading" in page) == (True, True)
+
+
 def test_chart_leaves_a_gap_for_unknown_values():
     history = [StatsPoint(30.0 * n, Usage(cpu_cores=cores)) for n, cores in enumerate((0.1, None, 0.0))]
     chart = draw_chart(CPU, history)
