@@ -51,14 +51,13 @@ def publish(session: Session, address: str, program: str, user: str, url: str) -
     `tls=internal` or `allow=10.0.0.0/8`. Run the command again to change them.
     """
     from swarmpy.dashboard.shared.server import CALLBACK_PATH
+    from swarmpy.dashboard.shared.upgrades import own_program
 
     route = _parse_route(address)
     if url and _parse_origin(url).raw_host != route.host:
         raise invalid(f"--url may change only the port: its host must be {route.host}")
     try:
-        command = shlex.split(program) or (
-            ["swarmpy"] if session.remote_context() else [sys.executable, "-m", "swarmpy"]
-        )
+        command = shlex.split(program) or (["swarmpy"] if session.remote_context() else own_program(sys.executable))
     except ValueError as error:
         raise invalid(f"--program: {error}") from error
 
@@ -96,6 +95,7 @@ def serve(session: Session, url: str, root_digest: str, user_port: int, managers
     from swarmpy.aio.cancellation import race
     from swarmpy.client import Client
     from swarmpy.clock import SystemClock
+    from swarmpy.daemon.installation import find_installation
     from swarmpy.dashboard.shared.server import serve_shared
     from swarmpy.dashboard.shared.upgrades import until_reinstalled
     from swarmpy.security.user_tokens import parse_user_token
@@ -120,7 +120,8 @@ def serve(session: Session, url: str, root_digest: str, user_port: int, managers
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
         with socket.create_server((host, int(port)), family=socket.AF_INET6 if ":" in host else socket.AF_INET) as sock:
             async with serve_shared(sock, origin, anonymous, connect, clock):
-                await race(stopped.wait(), until_reinstalled(clock))  # the orchestrator starts a new task
+                reinstalled = until_reinstalled(clock, installation=find_installation(sys.executable))
+                await race(stopped.wait(), reinstalled)  # the orchestrator starts a new task
 
     session.run(work, connect=lambda: Client.connect_to(hosts, root_digest=root_digest))
 

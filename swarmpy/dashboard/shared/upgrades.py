@@ -1,4 +1,8 @@
-"""Detection of an upgrade. Tasks outlive one, and old code would then load the new release's templates and modules."""
+"""The dashboard's way through an upgrade, which tasks outlive.
+
+After one with pip, old code would load the new release's templates and modules. After one with an archive, it would
+keep running without the new release's fixes.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +12,29 @@ from typing import Final
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.daemon.installation import Installation, find_installation
 
 log = structlog.get_logger()
 
 CHECK_INTERVAL_S: Final = 10.0
 
 
-async def until_reinstalled(clock: Clock, installed_file: Path = Path(__file__)) -> None:
-    """Return once a file of the installation has been replaced or removed."""
-    first = _modified_ns(installed_file)
-    while _modified_ns(installed_file) == first:
+def own_program(executable: str) -> list[str]:
+    """Return the command that runs an interpreter's swarmpy, also after an upgrade has removed its release."""
+    installation = find_installation(executable)
+    return [f"{installation.top}/current/bin/swarmpy"] if installation else [executable, "-m", "swarmpy"]
+
+
+async def until_reinstalled(
+    clock: Clock, installed_file: Path = Path(__file__), installation: Installation | None = None
+) -> None:
+    """Return once a file of the package has been replaced or removed, or `installation` has switched releases."""
+
+    def installed() -> tuple[int | None, str]:
+        return _modified_ns(installed_file), installation.current if installation else ""
+
+    first = installed()
+    while installed() == first:
         await clock.sleep(CHECK_INTERVAL_S)
     log.info("dashboard_exiting_after_upgrade")
 

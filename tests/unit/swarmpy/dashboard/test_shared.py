@@ -13,6 +13,7 @@ from yarl import URL
 from swarmpy.client import Code, SwarmError
 from swarmpy.client.sso import PendingLogin
 from swarmpy.clock import SystemClock
+from swarmpy.daemon.installation import Installation
 from swarmpy.dashboard.shared import sessions, upgrades
 from swarmpy.dashboard.shared.server import LOGIN_BURST, SESSION_COOKIE, serve_shared
 from swarmpy.model.access import CallerIdentity, Token, User
@@ -262,3 +263,22 @@ async def test_an_upgrade_of_the_installation_is_noticed(tmp_path, upgrade):
     upgrade(module)
     await clock.advance(upgrades.CHECK_INTERVAL_S)
     await waiting
+
+
+async def test_a_switch_to_another_release_is_noticed(tmp_path):
+    clock, installation = FakeClock(), Installation(str(tmp_path), "old")
+    (tmp_path / "current").symlink_to("releases/old")
+    waiting = asyncio.create_task(upgrades.until_reinstalled(clock, installation=installation))
+    installation.begin_trial("new")
+    await settle()
+    await clock.advance(upgrades.CHECK_INTERVAL_S)
+    assert not waiting.done()
+    installation.confirm_trial()
+    await clock.advance(upgrades.CHECK_INTERVAL_S)
+    assert waiting.done()
+
+
+def test_the_dashboard_is_published_with_a_program_that_outlives_its_release(tmp_path):
+    (tmp_path / "current").symlink_to("releases/old")
+    assert upgrades.own_program(f"{tmp_path}/releases/old/python/bin/python3") == [f"{tmp_path}/current/bin/swarmpy"]
+    assert upgrades.own_program("/srv/venv/bin/python") == ["/srv/venv/bin/python", "-m", "swarmpy"]
