@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -76,8 +77,8 @@ def _start(session: Session, paths: tuple[Path, ...], snapshot: Path | None) -> 
     needs_key = is_new and session.run(lambda client: client.cluster.get()).cluster.spec.autolock
     unlock_key = read_unlock_key(session) if needs_key else ""
     session.run(lambda client: client.upgrades.check(archives, unlock_key=unlock_key))
-    if is_new:  # otherwise the snapshot from before the upgrade would be replaced
-        save_snapshot(session, snapshot or Path(f"before-{next(iter(archives)).version}.snapshot"))
+    if is_new:
+        save_snapshot(session, snapshot or unused_snapshot_path(Path(), next(iter(archives)).version))
 
     async def work(client: Client) -> Upgrade:
         managers = [node.id for node in await client.nodes.list() if node.manager and node.manager.reachable]
@@ -87,6 +88,15 @@ def _start(session: Session, paths: tuple[Path, ...], snapshot: Path | None) -> 
     started = session.run(work)
     session.echo(f"The managers are upgrading to {started.release_version}, and continue if you press Ctrl-C.")
     return started
+
+
+def unused_snapshot_path(directory: Path, version: str) -> Path:
+    """Return a new file's path. An existing file may be another swarm's, or the last that the old release can read."""
+    path, number = directory / f"before-{version}.snapshot", 1
+    while os.path.lexists(path):
+        number += 1
+        path = directory / f"before-{version}-{number}.snapshot"
+    return path
 
 
 async def _follow(session: Session, client: Client, found: Upgrade) -> Upgrade:
