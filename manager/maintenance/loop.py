@@ -139,11 +139,11 @@ class UpgradeRunner:
         return replace(one, step=UpgradeStep.FAILED, message=message)
 
     async def _stage(self, upgrade: Upgrade, one: NodeUpgrade, node: Node, releases: NodeReleases) -> NodeUpgrade:
+        if Capability.UPGRADE not in node.description.capabilities:
+            return replace(one, step=UpgradeStep.SKIPPED, message=NOT_INSTALLED)
         archive, mismatch = upgrade.archive_for(node), upgrade.mismatch(node)
         if archive is None or mismatch:  # it was down or had not joined when the upgrade was checked
             return replace(one, step=UpgradeStep.SKIPPED, message=mismatch)
-        if Capability.UPGRADE not in node.description.capabilities:
-            return replace(one, step=UpgradeStep.SKIPPED, message=NOT_INSTALLED)
         try:
             running, skip_reason = await releases.stage(archive)
         except SwarmError as error:

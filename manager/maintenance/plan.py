@@ -113,8 +113,7 @@ def _plan_switch(
     """Choose the nodes to switch next, or complete the upgrade or rollback if none is waiting."""
     is_rollback = upgrade.state is UpgradeState.ROLLING_BACK
     if not waiting:
-        state = UpgradeState.ROLLED_BACK if is_rollback else UpgradeState.UPGRADED
-        return Save(msgspec.structs.replace(_without_waits(upgrade), state=state))
+        return Save(_completed(_without_waits(upgrade)))
     member_ids = {one.node_id: _member_id(nodes.get(one.node_id)) for one in upgrade.nodes}
     workers = [one for one in waiting if not member_ids[one.node_id]]
     managers = [one for one in waiting if member_ids[one.node_id]]
@@ -139,6 +138,29 @@ def _plan_switch(
         changed = [msgspec.structs.replace(one, step=step, attempt=upgrade.version, message="") for one in batch]
     planned = with_nodes(_without_waits(upgrade), changed)
     return None if planned == upgrade else Save(planned)
+
+
+def _completed(upgrade: Upgrade) -> Upgrade:
+    if upgrade.state is not UpgradeState.ROLLING_BACK:
+        return msgspec.structs.replace(upgrade, state=UpgradeState.UPGRADED)
+    message = f"it ran {upgrade.release_version} before this upgrade, so it has no release to return to"
+    remaining = upgrade.nodes_at(UpgradeStep.UPGRADED)
+    skipped = [msgspec.structs.replace(one, step=UpgradeStep.SKIPPED, message=message) for one in remaining]
+    return msgspec.structs.replace(with_nodes(upgrade, skipped), state=UpgradeState.ROLLED_BACK)
+
+
+def after_recovery(upgrade: Upgrade) -> Upgrade:
+    """Return a plan from a recovered state, paused if it would restart nodes.
+
+    The state may be much older than the nodes' releases, so the nodes that were about to switch are checked again.
+    """
+    if upgrade.state not in (UpgradeState.UPGRADING, UpgradeState.ROLLING_BACK):
+        return upgrade
+    unchecked = upgrade.nodes_at(UpgradeStep.STAGED, UpgradeStep.SWITCHING, UpgradeStep.RESTORING)
+    changed = [msgspec.structs.replace(one, step=UpgradeStep.PENDING, message="") for one in unchecked]
+    message = "the swarm was recovered from a state that may be outdated: check the versions in `swarmpy node ls`"
+    first = (unchecked or upgrade.nodes)[0]
+    return with_nodes(upgrade, [*changed, msgspec.structs.replace(first, step=UpgradeStep.FAILED, message=message)])
 
 
 def may_restart(node: Node, raft: RaftStatus) -> bool:

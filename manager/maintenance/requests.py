@@ -12,10 +12,11 @@ from swarmpy.manager.maintenance.plan import with_new_nodes, with_nodes
 from swarmpy.manager.maintenance.reboot_plan import holds_queue
 from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
-from swarmpy.model.node import Node
+from swarmpy.model.node import Capability, Node
 from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import (
     UPGRADE_ID,
+    NodeUpgrade,
     Upgrade,
     UpgradeAction,
     UpgradeArchive,
@@ -48,7 +49,7 @@ def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str) 
     )
     if problems := [problem for node in view.all(NODES) if (problem := _node_problem(node, upgrade))]:
         raise precondition(summarize(problems))
-    return with_new_nodes(upgrade, view.all(NODES))
+    return with_nodes(with_new_nodes(upgrade, view.all(NODES)), _left_behind(view, last) if last else ())
 
 
 def control(view: StoreView, action: UpgradeAction) -> Upgrade:
@@ -111,7 +112,18 @@ def manager_problem(node: Node) -> str:
 
 
 def _node_problem(node: Node, upgrade: Upgrade) -> str:
-    return manager_problem(node) or ("" if node.state is NodeState.DOWN else upgrade.mismatch(node))
+    is_skipped = node.state is NodeState.DOWN or Capability.UPGRADE not in node.description.capabilities
+    return manager_problem(node) or ("" if is_skipped else upgrade.mismatch(node))
+
+
+def _left_behind(view: StoreView, last: Upgrade) -> list[NodeUpgrade]:
+    """Return new entries for the nodes that still await the last rollback, so that the next one can restore them."""
+    versions = {node.id: node.description.engine_version for node in view.all(NODES)}
+    return [
+        NodeUpgrade(one.node_id, one.name, previous=one.previous, attempt=one.attempt)
+        for one in last.not_restored
+        if versions.get(one.node_id) == last.release_version
+    ]
 
 
 def _retried(upgrade: Upgrade) -> Upgrade:

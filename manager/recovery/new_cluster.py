@@ -8,9 +8,10 @@ from typing import Any
 import msgspec
 
 from swarmpy.errors import precondition
+from swarmpy.manager.maintenance.plan import after_recovery
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.state import StoreState
-from swarmpy.manager.store.tables import CLUSTERS, NODES, Table
+from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES, Table
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
@@ -69,6 +70,7 @@ def force_new_cluster(
             for node in (own, *(_demote(node, now_s) for node in demoted))
         ),
         *(_put(NODES, _clear_boot_id(node), revision) for node in workers),
+        *(_put(UPGRADES, after_recovery(upgrade), revision) for upgrade in state.rows(UPGRADES).all()),
     ]
     data = codec.encode_entry(state.digest, revision, [codec.EncodedTransaction(changes)])
     state.apply(index, data)

@@ -39,7 +39,7 @@ class Capability(enum.StrEnum):
     MACVLAN: macvlan networks, which earlier releases would treat as overlays.
     EDGE: serving routes, which needs HAProxy.
     ROUTE_OPTIONS: the route options of feature level 8, which earlier releases would ignore.
-    UPGRADE: the calls with which managers upgrade a node. The node may still decline them.
+    UPGRADE: the node runs from a release archive, so managers can upgrade it. It may still decline.
     REBOOT: managers may reboot the node.
     """
 

@@ -16,6 +16,7 @@ NOT_INSTALLED: Final = (
     'it was not installed from a release archive: follow "From pip to the archive" in docs/upgrading.md, or upgrade '
     "it with pip"
 )
+_PRE_RELEASE_RANKS: Final = {"dev": -4, "a": -3, "b": -2, "rc": -1}
 
 
 def upload_name(sha256: str) -> str:
@@ -26,8 +27,9 @@ def upload_name(sha256: str) -> str:
 
 
 def version_key(version: str) -> tuple[int, ...]:
-    """Return a key that orders versions by their numbers."""
-    return tuple(map(int, re.findall(r"[0-9]+", version)))
+    """Return a key that orders versions by their numbers, with pre-releases first: 0.5.0rc1, 0.5.0, 0.5.0.post1."""
+    parts = re.findall(r"[0-9]+|[a-z]+", version)
+    return (*(int(part) if part.isdigit() else _PRE_RELEASE_RANKS.get(part, 0) for part in parts), 0)
 
 
 class UpgradeState(enum.StrEnum):

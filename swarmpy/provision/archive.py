@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-import re
 import sys
 import tarfile
 import zlib
@@ -62,11 +61,6 @@ class ReleaseArchive:
     def directory_name(self) -> str:
         """The name of the release's directory on a host. Two builds of one version get different names."""
         return f"{self.manifest.version}-{self.sha256[:12]}"
-
-
-def version_key(version: str) -> tuple[int, ...]:
-    """Return a key that orders versions by their numbers."""
-    return tuple(map(int, re.findall(r"[0-9]+", version)))
 
 
 def pack(release: Path, manifest: Manifest, directory: Path) -> Path:

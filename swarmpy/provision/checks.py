@@ -10,7 +10,8 @@ import msgspec
 
 from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address
 from swarmpy.errors import precondition
-from swarmpy.provision.archive import ReleaseArchive, version_key
+from swarmpy.model.upgrade import version_key
+from swarmpy.provision.archive import ReleaseArchive
 from swarmpy.units import human_bytes, human_duration
 
 MAX_CLOCK_ERROR_S: Final = 60.0

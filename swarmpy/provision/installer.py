@@ -24,8 +24,9 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.node import Node
 from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
+from swarmpy.model.upgrade import version_key
 from swarmpy.provision import checks
-from swarmpy.provision.archive import ReleaseArchive, find_archives, version_key
+from swarmpy.provision.archive import ReleaseArchive, find_archives
 from swarmpy.provision.checks import FirstAddresses, HostFacts
 from swarmpy.provision.shell import HostShell, script
 

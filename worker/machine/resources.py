@@ -10,6 +10,7 @@ import platform
 import re
 import socket
 import subprocess
+import sys
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -21,6 +22,7 @@ import msgspec
 import structlog
 
 from swarmpy import __version__
+from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import parse_resources
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import Capability, NodeDescription, Platform
@@ -122,6 +124,8 @@ def detect_machine(
     present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED, Capability.REBOOT}
     if edge:
         present -= {Capability.ROUTE_OPTIONS}
+    if find_installation(sys.executable) is None:
+        present -= {Capability.UPGRADE}
     machine = platform.machine()
     return MachineInfo(
         hostname=socket.gethostname(),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import itertools
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.manager.maintenance import requests
 from swarmpy.manager.maintenance.loop import NODE_TIMEOUT_S, POLL_INTERVAL_S, UpgradeRunner
+from swarmpy.manager.maintenance.plan import after_recovery
 from swarmpy.manager.membership.plan import next_feature_level
 from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.model import features
@@ -32,6 +34,7 @@ DESCRIPTION = NodeDescription(
     engine_version="0.4.0", platform=Platform("linux", "x86_64"), capabilities=tuple(Capability)
 )
 RESUME, ROLLBACK, FINALIZE = UpgradeAction
+VERSIONS = ("0.5.0.dev1", "0.5.0a2", "0.5.0b1", "0.5.0rc1", "0.5.0rc10", "0.5.0", "0.5.0.post1", "0.5.1rc1", "0.10.0")
 FIVE = "m1 m2 m3 w1 w2"
 
 
@@ -379,6 +382,54 @@ async def test_rollback_skips_the_nodes_that_cannot_return_and_can_be_repeated_f
     assert all(node.was_pruned and node.running == OLD for node in swarm.nodes.values())
 
 
+async def test_node_that_a_rollback_has_skipped_is_restored_by_the_rollback_of_the_next_upgrade(swarm) -> None:
+    await upgraded(swarm)
+    await swarm.set_down("w2")
+    await swarm.control(ROLLBACK)
+    assert await swarm.run() == "rolled back: 4 restored, 1 skipped"
+    await swarm.set_down("w2", False)
+    await swarm.change("w2", description=replace(DESCRIPTION, engine_version=ARCHIVE.version))
+    await upgraded(swarm)
+    await swarm.control(ROLLBACK)
+    assert await swarm.run() == "rolled back: 5 restored"
+    assert {node.running for node in swarm.nodes.values()} == {OLD}
+
+
+async def test_rollback_reports_a_node_that_has_no_previous_release(swarm) -> None:
+    swarm.nodes["w1"].running = NEW
+    await upgraded(swarm)
+    await swarm.control(ROLLBACK)
+    assert await swarm.run() == "rolled back: 4 restored, 1 skipped"
+    assert "ran 0.5.0 before this upgrade" in swarm.messages["w1"]
+
+
+@pytest.mark.parametrize("is_rollback", [False, True])
+async def test_recovered_plan_restarts_no_node_until_it_is_resumed(swarm, is_rollback) -> None:
+    await swarm.start()
+    if is_rollback:
+        await swarm.run()
+        await swarm.control(ROLLBACK)
+    await swarm.run_until_restart_of("m2")
+    await swarm.stop_loop()
+    await put(swarm.store, UPGRADES, after_recovery(swarm.plan))
+    swarm.restarts.clear()
+    assert "(paused)" in await swarm.run()
+    assert swarm.restarts == []
+    await swarm.control(RESUME)
+    assert await swarm.run() == ("rolled back: 5 restored" if is_rollback else "upgraded (not finalized): 5 upgraded")
+
+
+async def test_recovered_plan_does_not_downgrade_a_node_that_has_had_a_later_upgrade(swarm) -> None:
+    await swarm.start()
+    await swarm.run_until_restart_of("w1")
+    await swarm.stop_loop()
+    await put(swarm.store, UPGRADES, after_recovery(swarm.plan))
+    await swarm.change("w2", description=replace(DESCRIPTION, engine_version="0.6.0"))
+    await swarm.control(RESUME)
+    assert await swarm.run() == "upgraded (not finalized): 4 upgraded, 1 skipped"
+    assert "cannot be downgraded" in swarm.messages["w2"]
+
+
 async def test_level_is_held_for_a_manager_that_a_rollback_has_skipped(tmp_path) -> None:
     async with swarm_of("m1 w1", tmp_path) as swarm:
         await upgraded(swarm)
@@ -412,6 +463,23 @@ async def test_unsuitable_archives_are_refused(swarm, archives, message) -> None
     with pytest.raises(SwarmError, match=message):
         await swarm.start(*archives)
     assert swarm.plan is None
+
+
+@pytest.mark.parametrize(("older", "newer"), list(itertools.pairwise(VERSIONS)))
+async def test_versions_are_ordered_as_in_pip(tmp_path, older, newer) -> None:
+    async with swarm_of("m1", tmp_path) as swarm:
+        await swarm.change("m1", description=replace(DESCRIPTION, engine_version=newer))
+        with pytest.raises(SwarmError, match="cannot be downgraded"):
+            await swarm.start(replace(ARCHIVE, version=older))
+        await swarm.change("m1", description=replace(DESCRIPTION, engine_version=older))
+        await swarm.start(replace(ARCHIVE, version=newer))
+
+
+async def test_node_that_was_installed_with_pip_needs_no_archive(swarm) -> None:
+    await swarm.join("w3", platform=Platform("linux", "armv7l"), capabilities=())
+    await swarm.start()
+    assert await swarm.run() == "upgraded (not finalized): 5 upgraded, 1 skipped"
+    assert "was not installed from a release archive" in swarm.messages["w3"]
 
 
 async def test_upgrade_is_refused_while_a_manager_is_down_or_another_upgrade_is_open(swarm) -> None:

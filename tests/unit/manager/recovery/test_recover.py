@@ -20,7 +20,7 @@ from swarmpy.manager.raft.types import ConfState, LogMetadata
 from swarmpy.manager.recovery.recover import recover
 from swarmpy.manager.recovery.source import RecoverySource, read_log
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NODES
+from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NODES, UPGRADES
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config, ConfigSpec
@@ -28,6 +28,7 @@ from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.reboot import NodeReboot
 from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
 from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.upgrade import UPGRADE_ID, NodeUpgrade, Upgrade
 from swarmpy.security.identity import Identity
 from tests.support.clock import FakeClock
 from tests.support.recovery import CrashingDisk, SimulatedCrash, counting_bytes, make_sealer, write_log
@@ -345,3 +346,15 @@ def test_full_disk_fails_before_anything_changes(directory: Path, entries: list[
 def test_a_start_without_an_order_changes_nothing(directory: Path) -> None:
     run(directory)
     assert names(directory) == []
+
+
+async def test_upgrade_that_was_in_progress_is_paused(directory: Path) -> None:
+    log = FakeProposer()
+    async with running_store(log) as store:
+        await fill(store)
+        await put(store, UPGRADES, Upgrade(UPGRADE_ID, nodes=(NodeUpgrade("w1"),)))
+    write_log(directory, LogMetadata("cluster1", 1), log.log, committed=len(log.log), snapshot=0)
+    give(directory, FORCE)
+    run(directory)
+    (upgrade,) = opened(directory)[0].state.rows(UPGRADES).all()
+    assert upgrade.is_paused

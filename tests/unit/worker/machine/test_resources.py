@@ -33,6 +33,7 @@ def test_capabilities_follow_the_effective_mask(proc: Path) -> None:
     (proc / "self/status").write_text("Name:\tx\nCapEff:\t000001ffffffffff\n")
     machine = detect_machine({}, proc=proc)
     assert machine.may_switch_user
+    assert Capability.UPGRADE not in machine.capabilities  # the tests do not run from a release archive
     assert set(machine.missing) == {
         Capability.EDGE,
         Capability.CONTAINER,
