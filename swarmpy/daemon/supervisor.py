@@ -349,7 +349,8 @@ class Supervisor:
         try:
             self._installation.begin_trial(release)
             stdin = [(os.POSIX_SPAWN_DUP2, pidfd, 0)]
-            os.posix_spawn(command[0], command, child_environment(os.environ), file_actions=stdin, setsid=True)
+            # Not `setsid`: the archive's Python is built for a glibc that lacks it.
+            os.posix_spawn(command[0], command, child_environment(os.environ), file_actions=stdin, setpgroup=0)
         except OSError as error:
             raise RequestError("failed", f"cannot start a trial of release {release}: {error}") from error
         finally:

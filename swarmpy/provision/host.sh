@@ -193,7 +193,7 @@ uninstall() {
         mountpoint -q "$state" || [ -L "$state" ] || rmdir "$state"
     fi
     rm -f /usr/local/bin/swarmpyd /usr/local/bin/swarmpy "$unit" "$options"
-    rm -rf "$top/releases" "$top/current"
+    rm -rf "$top/releases" "$top/current" "$top/trial"
     rmdir "$top" 2>/dev/null || true
     systemctl daemon-reload
 }
