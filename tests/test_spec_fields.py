@@ -53,6 +53,10 @@ COMMAND_LINES = (
     """,
     "--update-canary 10% shop",
     """
+    --mount src=db,dst=/db --backup-schedule @hourly --backup-keep forever --backup-dump save --backup-restore load
+    --backup-target main --backup-max-pause 1s db
+    """,
+    """
     --replicas-min 2 --replicas-max 9 --scale-on cpu=70%,requests=50 --scale-on connections=5 --scale-down-after 1m
     --idle-after 1h shop
     """,
@@ -107,6 +111,10 @@ services:
     deploy: {resources: {limits: {cpus: 1}}}
     x-swarmpy:
       autoscaling: {min: 2, max: 9, cpu: 70%, requests: 50, connections: 5, scale_down_after: 1m, idle_after: 1h}
+  db:
+    image: db
+    volumes: ["db:/db"]
+    x-swarmpy: {backup: {schedule: "@hourly", keep: 7d, dump: save, restore: [load], target: main, max_pause: 1s}}
   backup:
     command: backup
     deploy: {mode: replicated-job, replicas: 4}
@@ -115,7 +123,7 @@ services:
       max_concurrent: 2
       schedule: {cron: "0 3 * * *", timezone: Etc/GMT, concurrency: allow, history_limit: 2}
 networks: {back: {}}
-volumes: {data: {driver: nas, driver_opts: {a: b}, labels: {c: d}}}
+volumes: {db: {}, data: {driver: nas, driver_opts: {a: b}, labels: {c: d}}}
 secrets: {key: {external: true}}
 configs: {site: {external: true}}
 """

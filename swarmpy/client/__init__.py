@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from swarmpy.model.access import Grant, Quota, Role
     from swarmpy.model.alerts import ReceiverKind, ReceiverStatus
     from swarmpy.model.autoscaling import AutoscalingPolicy
+    from swarmpy.model.backup_policy import BackupMode, BackupPolicy
     from swarmpy.model.config import ConfigSpec
     from swarmpy.model.issues import ClusterIssue
     from swarmpy.model.network import NetworkSpec
@@ -81,6 +82,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AutoscalingPolicy",
+    "BackupMode",
+    "BackupPolicy",
     "BlockingClient",
     "Change",
     "Changes",
@@ -168,6 +171,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.access": "Grant Quota Role",
     "swarmpy.model.alerts": "ReceiverKind ReceiverStatus",
     "swarmpy.model.autoscaling": "AutoscalingPolicy",
+    "swarmpy.model.backup_policy": "BackupMode BackupPolicy",
     "swarmpy.model.config": "ConfigSpec",
     "swarmpy.model.issues": "ClusterIssue",
     "swarmpy.model.network": "NetworkSpec",

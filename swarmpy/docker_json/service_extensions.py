@@ -1,4 +1,4 @@
-"""swarmpy's own fields in a service document: `Release`, `Autoscaling` and `Routes` in the spec, and their status."""
+"""swarmpy's own fields in a service document: `Release`, `Autoscaling`, `Backup`, `Routes`, and their status."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.release import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_RELEASE, ReleasePolicy, UpdateHook
 from swarmpy.model.release_progress import promotion_time, release_stage, stable_version
 from swarmpy.model.release_status import ReleaseStage
@@ -13,17 +14,20 @@ from swarmpy.model.route import RouteSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.parsing.backup import parse_mode
 from swarmpy.parsing.routes import normalize_host, normalize_network, normalize_path, parse_scheme, parse_tls
 from swarmpy.template.optional_fields import OmitEmptyDocument
 
 
 def policy_documents(spec: ServiceSpec) -> Document:
-    """Return the `Release` and `Autoscaling` fields of a spec document, each only if the service uses it."""
+    """Return the `Release`, `Autoscaling` and `Backup` fields of a spec document, each only if the service uses it."""
     documents: Document = {}
     if spec.release != DEFAULT_RELEASE:
         documents["Release"] = _release_document(spec.release)
     if spec.autoscaling is not None:
         documents["Autoscaling"] = _autoscaling_document(spec.autoscaling)
+    if spec.backup is not None:
+        documents["Backup"] = _backup_document(spec.backup)
     return documents
 
 
@@ -83,6 +87,36 @@ def parse_autoscaling_document(fields: JsonObject) -> AutoscalingPolicy | None:
         connections=fields.get_int("Connections"),
         idle_after_s=fields.get_seconds("IdleAfter"),
         scale_down_after_s=fields.get_seconds("ScaleDownAfter", defaults.scale_down_after_s),
+    )
+
+
+def _backup_document(policy: BackupPolicy) -> Document:
+    return OmitEmptyDocument(
+        {
+            "Schedule": policy.schedule,
+            "Keep": to_nanoseconds(policy.keep_s),
+            "Mode": policy.mode.value,
+            "MaxPause": to_nanoseconds(policy.max_pause_s),
+        },
+        Target=policy.target,
+        Dump=list(policy.dump_command),
+        Restore=list(policy.restore_command),
+    )
+
+
+def parse_backup_document(fields: JsonObject) -> BackupPolicy | None:
+    """Parse `Backup`. An empty object turns backups off."""
+    if not fields:
+        return None
+    defaults = BackupPolicy()
+    return BackupPolicy(
+        schedule=fields.get_str("Schedule", defaults.schedule),
+        keep_s=fields.get_seconds("Keep", defaults.keep_s),
+        mode=parse_mode(fields.get_str("Mode", defaults.mode)),
+        target=fields.get_str("Target"),
+        dump_command=fields.get_strings("Dump"),
+        restore_command=fields.get_strings("Restore"),
+        max_pause_s=fields.get_seconds("MaxPause", defaults.max_pause_s),
     )
 
 

@@ -19,6 +19,7 @@ from swarmpy.docker_json.mount_request import parse_mount_entry
 from swarmpy.docker_json.privileges import ignored_privileges, with_privileges
 from swarmpy.docker_json.service_extensions import (
     parse_autoscaling_document,
+    parse_backup_document,
     parse_release_document,
     parse_route_document,
 )
@@ -88,6 +89,7 @@ def _parse_unadjusted(body: JsonObject) -> ServiceSpec:
         routes=tuple(map(parse_route_document, body.get_objects("Routes"))),
         release=parse_release_document(body.get_object("Release")),
         autoscaling=parse_autoscaling_document(body.get_object("Autoscaling")),
+        backup=parse_backup_document(body.get_object("Backup")),
     )
 
 

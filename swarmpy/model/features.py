@@ -142,6 +142,9 @@ UPGRADES: Final = 8
 REBOOTS: Final = 8
 """Minimum feature level for reboots that the managers execute."""
 
+BACKUPS: Final = 8
+"""Minimum feature level for backup targets, backup policies and the status of backups."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

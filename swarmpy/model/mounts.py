@@ -35,6 +35,11 @@ def local_mounts(task: TaskSpec) -> list[Mount]:
     return [mount for mount in writable_mounts(task) if mount.type is MountType.BIND or _is_local_volume(mount)]
 
 
+def backed_up_mounts(task: TaskSpec) -> list[Mount]:
+    """Return the mounts that a backup policy covers: local volumes whose data is in the node's state directory."""
+    return [mount for mount in local_mounts(task) if mount.type is MountType.VOLUME and not mount.driver_options]
+
+
 def is_per_slot(mount: Mount) -> bool:
     """Return whether the mount is a per-slot volume, one whose name contains `.Task.Slot`."""
     return mount.type is MountType.VOLUME and ".Task.Slot" in mount.source

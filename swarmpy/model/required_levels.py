@@ -34,6 +34,7 @@ Requirement = tuple[str, int]
 
 _FEATURE_NAMES: Final = {
     "autoscaling": "services with autoscaling",
+    "backup": "services with backups",
     "release": "services with a canary, error limits, an update deadline or a hook",
     "routes": "services with routes",
     "task.container.configs": "services with secrets or configs",

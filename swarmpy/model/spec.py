@@ -6,6 +6,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import AppProtocol, ServicePort, Transport
 from swarmpy.model.network import CONTAINER, PREDEFINED
@@ -333,6 +334,7 @@ class ServiceSpec(Model, frozen=True):
     routes: tuple[RouteSpec, ...] = ()
     release: ReleasePolicy = DEFAULT_RELEASE
     autoscaling: AutoscalingPolicy | None = None
+    backup: BackupPolicy | None = None
 
     @property
     def follows_load(self) -> bool:

@@ -24,6 +24,7 @@ import msgspec
 
 from swarmpy.model import spec
 from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 
@@ -112,6 +113,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("endpoint", "", "deploy.endpoint_mode", "EndpointSpec", FREE, PUBLIC, LIVE),
         Field("routes", "--route", "x-swarmpy.routes", "Routes", FREE, PRIVATE, LIVE, level=7, extension=True),
         Field("release", "", "x-swarmpy.update", "Release", FREE, PRIVATE, level=7, extension=True),
+        Field("backup", "--backup-*", "x-swarmpy.backup", "Backup", FREE, PRIVATE, LIVE, level=8, extension=True),
         Field("task", "", ".", "TaskTemplate", FREE, PUBLIC, VERSION),
     ),
     spec.TaskSpec: (
@@ -322,6 +324,16 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("connections", "--scale-on connections", ".connections", "Connections", FREE, PRIVATE),
         Field("idle_after_s", "--idle-after", ".idle_after", "IdleAfter", FREE, PRIVATE),
         Field("scale_down_after_s", "--scale-down-after", ".scale_down_after", "ScaleDownAfter", FREE, PRIVATE),
+    ),
+    BackupPolicy: (
+        Field("schedule", "--backup-schedule", ".schedule", "Schedule", FREE, PRIVATE),
+        Field("keep_s", "--backup-keep", ".keep", "Keep", FREE, PRIVATE),
+        Field("mode", "--backup-mode", ".mode", "Mode", FREE, PRIVATE),
+        Field("target", "--backup-target", ".target", "Target", FREE, PRIVATE),
+        # Both commands run in the service's own containers, and so have no more access than the service.
+        Field("dump_command", "--backup-dump", ".dump", "Dump", FREE, SECRET),
+        Field("restore_command", "--backup-restore", ".restore", "Restore", FREE, SECRET),
+        Field("max_pause_s", "--backup-max-pause", ".max_pause", "MaxPause", FREE, PRIVATE),
     ),
 }
 """The rows of each struct in a service spec."""

@@ -11,7 +11,7 @@ from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.spec_fields import fields_by_path
 
 _MAX_FIELD_LENGTH: Final = 1024
-_NESTED_FIELD: Final = re.compile(r"(?:task|endpoint|update|rollback|mode|release|autoscaling)\b")
+_NESTED_FIELD: Final = re.compile(r"(?:task|endpoint|update|rollback|mode|release|autoscaling|backup)\b")
 _STEP: Final = re.compile(r"\.?(?:(?P<name>\w+)|\[(?P<number>\d+)\]|\[(?P<quote>['\"])(?P<item>.*?)(?P=quote)\])")
 
 

@@ -12,13 +12,14 @@ from msgspec.structs import replace
 
 from swarmpy import units
 from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.payloads import split_payload_id
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, NetworkAttachment, PortSpec, ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.model.template import target_ports, task_template
-from swarmpy.parsing import autoscaling
+from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import format_port, protocol_name
 from swarmpy.parsing.release import format_settings
 from swarmpy.parsing.routes import format_route
@@ -83,6 +84,8 @@ def _flatten(value: object, field: str, networks: Mapping[str, str]) -> Iterator
         yield from _flatten(value.before_update, f"{field}.before_update", networks)
     elif isinstance(value, AutoscalingPolicy):
         yield from ((f"{field}.{name}", (text,)) for name, text in autoscaling.format_settings(value).items())
+    elif isinstance(value, BackupPolicy):
+        yield from ((f"{field}.{name}", (text,)) for name, text in backup.format_settings(value).items())
     elif isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
             yield from _flatten(getattr(value, name), f"{field}.{name}".lstrip("."), networks)

@@ -50,7 +50,13 @@ from swarmpy.stack.service.container import (
     parse_log_driver,
     replace_fields,
 )
-from swarmpy.stack.service.extensions import check_route_conflicts, parse_autoscaling, parse_release, parse_routes
+from swarmpy.stack.service.extensions import (
+    check_route_conflicts,
+    parse_autoscaling,
+    parse_backup,
+    parse_release,
+    parse_routes,
+)
 from swarmpy.stack.service.mode import force_stop_first, parse_service_mode
 from swarmpy.stack.service.ports import check_port_conflicts, parse_ports
 from swarmpy.stack.service.shorthands import RESTART_CONDITIONS, expand_shorthands
@@ -221,6 +227,7 @@ def _convert_service(
         routes=parse_routes(child_mapping(keys, "x-swarmpy"), path, context.data["secrets"], diagnostics),
         release=parse_release(keys, path, source_keys, diagnostics),
         autoscaling=parse_autoscaling(keys, path, diagnostics),
+        backup=parse_backup(keys, path, diagnostics),
     )
     spec = force_stop_first(spec, deploy, f"{path}.deploy", diagnostics)
     _check_spec(spec, node, path, source_keys, diagnostics)

@@ -163,6 +163,7 @@ _SERVICE: Final[Keys] = {
         "update": _field_keys("x-swarmpy.update."),
         "before_update": _HOOK,
         "autoscaling": _field_keys("x-swarmpy.autoscaling."),
+        "backup": _field_keys("x-swarmpy.backup."),
     },
 }
 _IPV4: Final = IgnoredKey("swarmpy networks are IPv4 only")

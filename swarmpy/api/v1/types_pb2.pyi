@@ -1794,6 +1794,58 @@ class AutoscalingPolicy(_message.Message):
 Global___AutoscalingPolicy: _TypeAlias = AutoscalingPolicy  # noqa: Y015
 
 @_typing.final
+class BackupPolicy(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    KEEP_S_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    DUMP_COMMAND_FIELD_NUMBER: _builtins.int
+    RESTORE_COMMAND_FIELD_NUMBER: _builtins.int
+    MAX_PAUSE_S_FIELD_NUMBER: _builtins.int
+    schedule: _builtins.str
+    keep_s: _builtins.float
+    """0: forever"""
+    mode: _builtins.str
+    """empty: pause"""
+    target: _builtins.str
+    max_pause_s: _builtins.float
+    @_builtins.property
+    def dump_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def restore_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        schedule: _builtins.str | None = ...,
+        keep_s: _builtins.float | None = ...,
+        mode: _builtins.str = ...,
+        target: _builtins.str = ...,
+        dump_command: _abc.Iterable[_builtins.str] | None = ...,
+        restore_command: _abc.Iterable[_builtins.str] | None = ...,
+        max_pause_s: _builtins.float | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "schedule", b"schedule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "dump_command", b"dump_command", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "mode", b"mode", "restore_command", b"restore_command", "schedule", b"schedule", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__keep_s: _TypeAlias = _typing.Literal["keep_s"]  # noqa: Y015
+    _WhichOneofArgType__keep_s: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s"]  # noqa: Y015
+    _WhichOneofReturnType__max_pause_s: _TypeAlias = _typing.Literal["max_pause_s"]  # noqa: Y015
+    _WhichOneofArgType__max_pause_s: _TypeAlias = _typing.Literal["_max_pause_s", b"_max_pause_s"]  # noqa: Y015
+    _WhichOneofReturnType__schedule: _TypeAlias = _typing.Literal["schedule"]  # noqa: Y015
+    _WhichOneofArgType__schedule: _TypeAlias = _typing.Literal["_schedule", b"_schedule"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keep_s) -> _WhichOneofReturnType__keep_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_pause_s) -> _WhichOneofReturnType__max_pause_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schedule) -> _WhichOneofReturnType__schedule | None: ...
+
+Global___BackupPolicy: _TypeAlias = BackupPolicy  # noqa: Y015
+
+@_typing.final
 class ServiceSpec(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1827,6 +1879,7 @@ class ServiceSpec(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
     AUTOSCALING_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
@@ -1846,6 +1899,8 @@ class ServiceSpec(_message.Message):
     def release(self) -> Global___ReleasePolicy: ...
     @_builtins.property
     def autoscaling(self) -> Global___AutoscalingPolicy: ...
+    @_builtins.property
+    def backup(self) -> Global___BackupPolicy: ...
     def __init__(
         self,
         *,
@@ -1859,10 +1914,11 @@ class ServiceSpec(_message.Message):
         routes: _abc.Iterable[Global___RouteSpec] | None = ...,
         release: Global___ReleasePolicy | None = ...,
         autoscaling: Global___AutoscalingPolicy | None = ...,
+        backup: Global___BackupPolicy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "endpoint", b"endpoint", "mode", b"mode", "release", b"release", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "mode", b"mode", "release", b"release", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

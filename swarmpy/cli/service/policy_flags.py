@@ -1,4 +1,4 @@
-"""The service flags that Docker does not have: release policy and hook, autoscaling, and routes."""
+"""The service flags that Docker does not have: release policy and hook, autoscaling, backups and routes."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.scalar_flags import split_command
 from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.manual_scaling import check_manual_scaling
 from swarmpy.model.release import UpdateHook
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.parsing import backup
 from swarmpy.parsing.autoscaling import NO_TARGETS, SETTINGS, PolicyFields, parse_targets
 from swarmpy.parsing.release import SETTINGS as RELEASE_SETTINGS
 from swarmpy.parsing.release import ReleaseFields
@@ -50,6 +52,16 @@ _SETTINGS_BY_FLAG: Final = {
     "scale-down-after": "scale_down_after",
     "idle-after": "idle_after",
 }
+
+BACKUP_FLAGS: Final = (
+    Flag("backup-schedule", "CRON|none", "When to back up the volumes, in UTC (default: @daily); none for no backups"),
+    Flag("backup-keep", "DURATION|forever", "How long to keep backups (default: 30d)"),
+    Flag("backup-mode", "pause|dump|live", "How backups are made consistent (default: pause)"),
+    Flag("backup-dump", "COMMAND", "Command that writes the data to standard output; implies --backup-mode dump"),
+    Flag("backup-restore", "COMMAND", "Command that loads a dump from standard input"),
+    Flag("backup-max-pause", "DURATION", "Maximum time for which a backup may pause the tasks (default: 10s)"),
+    Flag("backup-target", "NAME", "Where to store backups (default: the oldest backup target)"),
+)
 
 ROUTE_FLAG: Final = Flag(
     "route",
@@ -106,6 +118,21 @@ def apply_autoscaling_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec
         fields |= flags.parse(flag, SETTINGS[setting]) or {}
     policy = replace(spec.autoscaling or AutoscalingPolicy(), **fields)
     return replace(spec, autoscaling=None if policy == AutoscalingPolicy() else policy)
+
+
+def apply_backup_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
+    """Return `spec` with its backup policy changed. Any of the flags turns backups on."""
+    fields: backup.PolicyFields = {}
+    for name, parse in backup.SETTINGS.items():
+        fields |= flags.parse(f"backup-{name.replace('_', '-')}", parse) or {}
+    for name, field in backup.COMMANDS.items():
+        if (command := flags.parse(f"backup-{name}", split_command)) is not None:
+            fields[field] = command
+    if fields.get("schedule") == "none":
+        if len(fields) > 1:
+            raise usage_error("--backup-schedule none turns backups off: remove the other --backup flags")
+        return replace(spec, backup=None)
+    return replace(spec, backup=backup.with_settings(spec.backup or BackupPolicy(), fields)) if fields else spec
 
 
 def settle_replicas(service: Service, spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:

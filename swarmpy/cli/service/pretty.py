@@ -28,7 +28,7 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import Runtime, UpdateState, enum_name
-from swarmpy.parsing import autoscaling
+from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import protocol_name
 from swarmpy.parsing.release import format_settings
 from swarmpy.parsing.routes import format_route
@@ -59,6 +59,7 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
     yield _line("Service Mode", enum_name(spec.mode.kind).replace("-", " ").title())
     yield _line("Replicas", format_replicas(service, listed.status), 1)
     yield from _autoscaling_lines(service, now)
+    yield from _backup_lines(service)
     yield from _job_lines(service, now)
     yield from _update_status_lines(service, now)
     if waiting := describe_wait(service):
@@ -87,6 +88,13 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
         yield "Routes:"
     for route in spec.routes:
         yield f" {format_route(route)}"
+
+
+def _backup_lines(service: Service) -> Iterator[str]:
+    if service.spec.backup is not None:
+        yield "Backup:"
+        for name, text in backup.format_settings(service.spec.backup).items():
+            yield _line(name.replace("_", " ").capitalize(), text, 1)
 
 
 def _autoscaling_lines(service: Service, now: float) -> Iterator[str]:

@@ -11,7 +11,12 @@ import msgspec
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.list_flags import NO_NETWORK_NAMES, apply_list_flags
 from swarmpy.cli.service.mode import initial_mode
-from swarmpy.cli.service.policy_flags import apply_autoscaling_flags, apply_release_flags, apply_route_flags
+from swarmpy.cli.service.policy_flags import (
+    apply_autoscaling_flags,
+    apply_backup_flags,
+    apply_release_flags,
+    apply_route_flags,
+)
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
@@ -61,7 +66,13 @@ def update_spec(
 
 
 def _apply_common_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
-    for apply in (apply_route_flags, apply_scalar_flags, apply_release_flags, apply_autoscaling_flags):
+    for apply in (
+        apply_route_flags,
+        apply_scalar_flags,
+        apply_release_flags,
+        apply_autoscaling_flags,
+        apply_backup_flags,
+    ):
         spec = apply(spec, flags)
     return spec
 

@@ -13,6 +13,7 @@ from swarmpy.model.schedule import load_timezone, next_run_after
 from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, ModeKind, UpdateOrder, enum_name
 from swarmpy.model.validate.autoscaling import check_autoscaling
+from swarmpy.model.validate.backup import check_backup
 from swarmpy.model.validate.checks import check_at_least, check_duration, check_labels
 from swarmpy.model.validate.names import check_service_name
 from swarmpy.model.validate.ports import check_endpoint, check_process_host_ports
@@ -46,6 +47,7 @@ def _check_spec(spec: ServiceSpec) -> Iterator[Problem]:
     yield from check_routes(spec)
     yield from check_release(spec)
     yield from check_autoscaling(spec, MAX_REPLICAS)
+    yield from check_backup(spec)
     yield from check_process_host_ports(spec.task, spec.endpoint.ports)
 
 

@@ -1,4 +1,4 @@
-"""The keys under a Compose service's `x-swarmpy`: `update` and the hook, `autoscaling`, and `routes`."""
+"""The keys under a Compose service's `x-swarmpy`: `update` and the hook, `autoscaling`, `backup` and `routes`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,12 @@ from functools import partial
 
 from swarmpy.errors import invalid
 from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.route_claims import RouteClaims
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.parsing import routes
+from swarmpy.parsing import backup, routes
 from swarmpy.parsing.autoscaling import SETTINGS as AUTOSCALING_SETTINGS
 from swarmpy.parsing.autoscaling import PolicyFields
 from swarmpy.parsing.release import SETTINGS as RELEASE_SETTINGS
@@ -66,12 +67,26 @@ def parse_autoscaling(keys: dict[str, YamlNode], path: str, diagnostics: StackDi
     given, path = child_mapping(child_mapping(keys, "x-swarmpy"), "autoscaling"), f"{path}.x-swarmpy.autoscaling"
     fields: PolicyFields = {}
     for name, parse in AUTOSCALING_SETTINGS.items():
-        fields |= diagnostics.read(given, name, path, partial(_parse_autoscaling_setting, parse)) or {}
+        fields |= diagnostics.read(given, name, path, partial(_parse_setting, parse)) or {}
     policy = AutoscalingPolicy(**fields)
     return None if policy == AutoscalingPolicy() or diagnostics.has_error_at(path) else policy
 
 
-def _parse_autoscaling_setting(parse: Callable[[str], PolicyFields], node: YamlNode) -> PolicyFields:
+def parse_backup(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnostics) -> BackupPolicy | None:
+    """Parse a service's backup policy; None if it has none or a setting is invalid. `backup: {}` has the defaults."""
+    extension, path = child_mapping(keys, "x-swarmpy"), f"{path}.x-swarmpy.backup"
+    if "backup" not in extension:
+        return None
+    given = child_mapping(extension, "backup")
+    fields: backup.PolicyFields = {}
+    for name, parse in backup.SETTINGS.items():
+        fields |= diagnostics.read(given, name, path, partial(_parse_setting, parse)) or {}
+    for name, field in backup.COMMANDS.items():
+        fields[field] = diagnostics.read(given, name, path, values.command) or ()
+    return None if diagnostics.has_error_at(path) else backup.with_settings(BackupPolicy(), fields)
+
+
+def _parse_setting(parse: Callable[[str], PolicyFields], node: YamlNode) -> PolicyFields:
     return parse(values.text(node))
 
 

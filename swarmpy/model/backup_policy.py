@@ -1,0 +1,34 @@
+"""The part of a service spec that says when and how its volumes are backed up."""
+
+import enum
+
+from swarmpy.model.base import Model
+
+
+class BackupMode(enum.StrEnum):
+    """How a backup gets a consistent state of data that is in use."""
+
+    PAUSE = "pause"  # the volume's users are frozen while the last changes are saved: like a power failure
+    DUMP = "dump"  # a command in the task writes the data to its standard output
+    LIVE = "live"  # files are read while they change, without any consistency
+
+
+class BackupPolicy(Model, frozen=True):
+    """The backup settings of a service.
+
+    Attributes:
+        schedule: a cron expression, in UTC.
+        keep_s: backups that are this much older than the latest one are deleted; 0 keeps all.
+        target: the name of a backup target; empty for the oldest one.
+        dump_command, restore_command: in dump mode, they write the data to standard output and read it from standard
+            input.
+        max_pause_s: in pause mode, the backup fails if it needs a longer pause.
+    """
+
+    schedule: str = "@daily"
+    keep_s: float = 30 * 86400.0
+    mode: BackupMode = BackupMode.PAUSE
+    target: str = ""
+    dump_command: tuple[str, ...] = ()
+    restore_command: tuple[str, ...] = ()
+    max_pause_s: float = 10.0

@@ -1,0 +1,68 @@
+"""The syntax of backup settings, shared by the service flags and the `x-swarmpy.backup` key."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from swarmpy import units
+from swarmpy.errors import invalid
+from swarmpy.model.backup_policy import BackupMode, BackupPolicy
+
+PolicyFields = dict[str, Any]
+"""Values for some fields of a `BackupPolicy`."""
+
+_DAY_S: Final = 86400
+
+
+def parse_mode(text: str) -> BackupMode:
+    if text not in tuple(BackupMode):
+        raise invalid(f"unknown backup mode {text!r}: use one of {', '.join(BackupMode)}")
+    return BackupMode(text)
+
+
+def _parse_keep_s(text: str) -> float:
+    if text == "forever":
+        return 0.0
+    if not (seconds := units.parse_lifetime_s(text)):
+        raise invalid("use a duration longer than 0s, such as 30d, or forever")
+    return seconds
+
+
+SETTINGS: Final[Mapping[str, Callable[[str], PolicyFields]]] = {
+    "schedule": lambda text: {"schedule": text},
+    "keep": lambda text: {"keep_s": _parse_keep_s(text)},
+    "mode": lambda text: {"mode": parse_mode(text)},
+    "target": lambda text: {"target": text},
+    "max_pause": lambda text: {"max_pause_s": units.parse_duration_s(text)},
+}
+"""The parser of each setting other than the two commands, by its stack file key."""
+COMMANDS: Final = {"dump": "dump_command", "restore": "restore_command"}
+"""The field of each command, by its stack file key."""
+
+
+def with_settings(policy: BackupPolicy, fields: PolicyFields) -> BackupPolicy:
+    """Return a policy with some fields changed. A dump command implies its mode, and another mode drops both."""
+    if fields.get("dump_command"):
+        fields = {"mode": BackupMode.DUMP} | fields
+    elif fields.get("mode", BackupMode.DUMP) is not BackupMode.DUMP:
+        fields = dict.fromkeys(COMMANDS.values(), ()) | fields
+    return replace(policy, **fields)
+
+
+def format_settings(policy: BackupPolicy) -> dict[str, str]:
+    """Return the settings that are in effect, by their stack file keys."""
+    days, rest_s = divmod(policy.keep_s, _DAY_S)
+    settings = {
+        "schedule": policy.schedule,
+        "keep": units.format_duration(policy.keep_s) if rest_s else f"{days:.0f}d" if days else "forever",
+        "mode": policy.mode.value,
+        "target": policy.target,
+        "dump": shlex.join(policy.dump_command),
+        "restore": shlex.join(policy.restore_command),
+        "max_pause": units.format_duration(policy.max_pause_s) if policy.mode is BackupMode.PAUSE else "",
+    }
+    return {name: text for name, text in settings.items() if text}
