@@ -89,9 +89,13 @@ from swarmpy.manager.settings import ManagerSettings
 from swarmpy.manager.stats.cluster_stats import ClusterStats
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.transfers.loop import TransferRunner
+from swarmpy.manager.transfers.node_calls import TunneledNodeCalls
+from swarmpy.manager.transfers.sources import MoveSource, Source, UploadedSource
 from swarmpy.manager.user_port import GatewaySupervisor
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
 from swarmpy.model.seed import SEED_FILE
+from swarmpy.model.volume_transfer import TransferKind
 from swarmpy.security.identity import ReloadingIdentity
 
 if TYPE_CHECKING:
@@ -347,6 +351,7 @@ class Manager:
                     store, self._raft, clock, self._settings.state_dir, self._connect_to_node
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
+                AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
                 # The servers hold on to these, so they are reused, and reset themselves when they stop.
                 AuxiliaryLoop.STATS: lambda: self._stats,
                 AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,
@@ -355,6 +360,14 @@ class Manager:
                 AuxiliaryLoop.ALERT_DELIVERY: lambda: self._alert_delivery,
             }
         )
+
+    def _create_transfer_runner(self) -> TransferRunner:
+        nodes = TunneledNodeCalls(self._settings.state_dir)
+        sources: dict[TransferKind, Source] = {
+            TransferKind.MOVE: MoveSource(nodes, self._clock),
+            TransferKind.IMPORT: UploadedSource(),
+        }
+        return TransferRunner(self._store, self._clock, nodes, sources, self._dispatcher.claims.has_reported)
 
     @asynccontextmanager
     async def _connect_to_node(self, node_id: str) -> AsyncIterator[NodeReleases]:

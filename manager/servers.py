@@ -26,6 +26,7 @@ from swarmpy.api.v1 import (
     service_images_pb2_grpc,
     sso_pb2_grpc,
     stats_pb2_grpc,
+    transfers_pb2_grpc,
     tunnels_pb2_grpc,
     upgrades_pb2_grpc,
 )
@@ -55,6 +56,7 @@ from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
 from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
+from swarmpy.manager.api.transfers import TransfersServicer
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
 from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
@@ -83,6 +85,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.node import Node
+from swarmpy.model.service import ServiceVersion
+from swarmpy.model.verdict import NodeVerdict
 from swarmpy.rpc.dial import SERVER, server_options
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.tls import live_server_credentials
@@ -237,7 +241,12 @@ class GrpcServers:
         routes = RoutesServicer(self.api_store, self.clock, self.dispatcher)
         edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         upgrades_pb2_grpc.add_UpgradesServicer_to_server(UpgradesServicer(self.api_store, self.clock), server)
+        transfers = TransfersServicer(self.api_store, self.clock, self.random_bytes, self._explain)
+        transfers_pb2_grpc.add_TransfersServicer_to_server(transfers, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self.health), server)
+
+    def _explain(self, version: ServiceVersion) -> tuple[NodeVerdict, ...]:
+        return self.require_scheduler().explain(version, on_each_node=True)
 
     @property
     def _address(self) -> str:

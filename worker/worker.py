@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import grpc.aio
 import structlog
@@ -39,6 +39,9 @@ from swarmpy.worker.membership.restart_notice import announce_restart
 from swarmpy.worker.runtime import TaskRuntime
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from swarmpy.worker.upgrade.servicer import NodeReleasesServicer
+
+if TYPE_CHECKING:
+    from swarmpy.worker.executor.container.components import ContainerSubsystem
 
 log = structlog.get_logger()
 
@@ -118,7 +121,7 @@ class Worker:
                 f"this node cannot run containers: {machine.missing.get(Capability.CONTAINER, '')}; `swarmpy node "
                 "ps` lists the service tasks on this node"
             )
-            refused = ("Containers", "Images", "LocalNetworks", "Volumes")
+            refused = ("Containers", "Images", "LocalNetworks", "VolumeData", "Volumes")
             server.add_generic_rpc_handlers(
                 tuple(UnavailableServiceHandler(f"swarmpy.api.v1.{name}", reason) for name in refused)
             )
@@ -145,6 +148,17 @@ class Worker:
         local_networks_pb2_grpc.add_LocalNetworksServicer_to_server(LocalNetworksServicer(network_api), server)
         volumes = VolumeApi(parts.volume_catalog, reserved=partial(_volumes_of_idle_services, state_dir))
         volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(volumes), server)
+        self._serve_volume_data(server, parts)
+
+    def _serve_volume_data(self, server: grpc.aio.Server, parts: ContainerSubsystem) -> None:
+        from swarmpy.api.v1 import transfers_pb2_grpc
+        from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
+        from swarmpy.worker.volume.transfers import VolumeTransfers
+
+        transfers = VolumeTransfers(parts.volume_catalog, parts.client.tasks.list, self._clock)
+        transfers_pb2_grpc.add_VolumeDataServicer_to_server(
+            VolumeDataServicer(transfers, parts.images.prefetch), server
+        )
 
     def _serve_task_access(self, server: grpc.aio.Server) -> None:
         runtime, directories = self._runtime, TaskDirectories(self._node_env.state_dir / "tasks")

@@ -32,6 +32,7 @@ class AuxiliaryLoop(enum.Enum):
     SCHEDULES = "scheduled jobs do not start"
     STATS = "stats have gaps, which keeps services from scaling down"
     TOKEN_REAPER = "expired tokens are not deleted"
+    TRANSFERS = "moves, imports and restores of volumes do not continue, and their tasks may stay stopped"
     UPGRADES = "an upgrade does not continue"
     USER_PORT = "failures of the user port are not reported"
 

@@ -22,7 +22,17 @@ from swarmpy.manager.access.stacks import owning_stack
 from swarmpy.manager.api.event_buffer import EventBuffer
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS, UPGRADES
+from swarmpy.manager.store.tables import (
+    CONFIGS,
+    NETWORKS,
+    NODES,
+    SECRETS,
+    SERVICE_VERSIONS,
+    SERVICES,
+    TASKS,
+    UPGRADES,
+    VOLUME_TRANSFERS,
+)
 from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.model.access import Role
 from swarmpy.model.detailed_events import (
@@ -31,6 +41,7 @@ from swarmpy.model.detailed_events import (
     service_events,
     task_action,
     task_event,
+    transfer_events,
     upgrade_events,
 )
 from swarmpy.model.event import NodeEvent
@@ -71,7 +82,9 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         while True:
             # Replayed log entries are skipped: a removal has no timestamp, so it would be dated to the replay.
             await self._catch_up()
-            with self._store.watch(CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS, UPGRADES) as watch:
+            with self._store.watch(
+                CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS
+            ) as watch:
                 self._watch, self._recording_since = watch, self._clock.now()
                 try:
                     while self._watch is not None:
@@ -98,7 +111,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         since, gaps = request.revision or self._store.revision, list[NodeEvent]()
         while True:
             try:
-                with self._store.watch(NODES, SERVICES, TASKS, UPGRADES, since=since) as watch:
+                with self._store.watch(NODES, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS, since=since) as watch:
                     yield pb.ListEventsResponse(events=_to_proto(gaps), revision=since)
                     while True:
                         commit = await watch.next()
@@ -142,7 +155,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                 buffer.add(next(self._numbers), event.attributes["service.id"], event, self._stack_of(change))
             return
         before, after = change.before, change.after
-        if change.table is not UPGRADES and (
+        if change.table not in (UPGRADES, VOLUME_TRANSFERS) and (
             changed := object_event(after or before, before, self._time_of(change), removed=after is None)
         ):
             self._objects.add(next(self._numbers), change.id, changed, self._stack_of(change))
@@ -163,6 +176,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         before, after = change.before, change.after
         if change.table is UPGRADES and after is not None:
             return upgrade_events(before, after, self._time_of(change))
+        if change.table is VOLUME_TRANSFERS and after is not None:
+            return transfer_events(before, after, self._time_of(change))
         if before is None or after is None:
             return ()
         if change.table is NODES:

@@ -61,6 +61,10 @@ class VolumeClaimRecorder:
         self._nodes.add(node_id)
         self._has_work.set()
 
+    def has_reported(self, node_id: str, name: str) -> bool:
+        """Return whether a node's latest report to this leader lists a volume."""
+        return name in self._volumes.get(node_id, ())
+
     async def run(self) -> None:
         """Record claims until cancelled."""
         try:

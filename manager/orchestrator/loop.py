@@ -118,7 +118,7 @@ class Orchestrator:
                     self._queue_node_tasks(node_change.id)
                 capacity_added |= may_accept_tasks(node_change.before, node_change.after)
                 queue.node_changed(node_change)
-            # A claim that was released or acknowledged no longer keeps a task on a node that is down.
+            # A claim that was released, acknowledged or superseded no longer keeps a task on a node that is down.
             capacity_added |= any(map(_may_untie_task, commit.changes_to(VOLUME_CLAIMS)))
         if capacity_added:
             for node in self._store.view().all(NODES):
@@ -265,7 +265,8 @@ async def _iter_yielding(items: Iterable[T]) -> AsyncIterator[T]:
 
 def _may_untie_task(change: RowChange[VolumeClaim]) -> bool:
     before, after = change.before, change.after
-    return (after is not None and after.is_released) or (before is not None and before.is_left_behind)
+    is_untied = after is not None and (after.is_released or after.is_superseded)
+    return is_untied or (before is not None and before.is_left_behind)
 
 
 def _set_member_wait(service_id: str, wait: MemberWait | None, tx: Transaction) -> None:

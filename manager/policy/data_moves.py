@@ -144,11 +144,11 @@ def _placement_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec 
         replicas.add(data.replica)
         if (data.claim.slot, data.claim.node_id) in undisturbed:
             continue
-        if obstacle := _obstacle(spec.task, view.get(NODES, data.claim.node_id), len(replicas)):
+        if obstacle := placement_obstacle(spec.task, view.get(NODES, data.claim.node_id), len(replicas)):
             yield f"{data.consequence()}: {obstacle}"
 
 
-def _obstacle(task: TaskSpec, node: Node | None, replicas: int) -> str:
+def placement_obstacle(task: TaskSpec, node: Node | None, replicas: int) -> str:
     """Return why a node cannot run this many replicas, whatever else runs there; empty if it can."""
     if node is None:
         return "the node was removed"

@@ -16,7 +16,7 @@ whether it may go anywhere else, and what the user is told if it does. Take `db.
 The last row is the exception to `prefer`. Going back to node1 would look like a recovery, but would hide every write
 since the first failure, and each further outage would switch copies again. With `require`, the task already waits in
 the second row, until the node returns or the user releases the claim. It does so with `prefer` too if the managers are
-rebooting the node.
+rebooting the node, or a volume transfer has pinned the claim.
 
 Stored claims lag behind the tasks, and do not exist before all managers are upgraded. Lookups therefore merge them with
 claims derived from the slot's tasks. `dispatcher/volume_claims.py` stores claims, and `scheduler/data_locality.py` acts
@@ -41,7 +41,7 @@ from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import Availability, MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
+from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id, slot_key
 from swarmpy.model.wishes import is_shutting_down
 from swarmpy.template import TemplateStepBudget
 
@@ -124,7 +124,8 @@ def affinity_with(
 
     def binds(claim: VolumeClaim) -> bool:
         is_required = requires_its_node(version.task, mounts[claim]) or _is_rebooting(view.get(NODES, claim.node_id))
-        return can_bind and claim in latest and not claim.is_released and (is_required or would_flip(claim))
+        is_tied = is_required or claim.is_pinned or would_flip(claim)
+        return can_bind and claim in latest and not claim.is_released and is_tied
 
     def would_flip(claim: VolumeClaim) -> bool:
         """After one move, outages would take the slot back and forth between copies that differ more each time."""
@@ -148,7 +149,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
     if version is None or node is None:
         return
     service = owner_name(version.name).casefold()
-    for source in _mounts_by_source(version, task, node):
+    for source in mounts_by_source(version, task, node):
         yield VolumeClaim(
             id=claim_id(service, task.slot, node.id, source),
             service=service,
@@ -204,17 +205,18 @@ def _relevant_claims(view: StoreView, task: Task, version: ServiceVersion, as_of
     found: dict[VolumeClaim, Mount] = {}
     for claim in own.values():
         node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
-        mount = _mounts_by_source(version, task, node).get(claim.source)
-        if mount is not None and not claim.is_void:
+        mount = mounts_by_source(version, task, node).get(claim.source)
+        if mount is not None and claim.has_data:
             found[claim] = mount
     claimed = {claim.source for claim in own.values()}
-    for source, mount in _mounts_by_source(version, task, Node(id="")).items():
+    for source, mount in mounts_by_source(version, task, Node(id="")).items():
         if source not in claimed and mount.type is MountType.VOLUME:
-            others = view.find(VOLUME_CLAIMS, "source", slot_key(source, task.slot))
+            keys = (slot_key(source, task.slot), slot_key(source, ANY_SLOT))
+            others = (claim for key in keys for claim in view.find(VOLUME_CLAIMS, "source", key))
             inherited = [claim for claim in others if is_orphaned(view, claim)]
             if not inherited and _is_single_replica(view, task):
                 inherited = [c for c in view.find(VOLUME_CLAIMS, "service", service) if c.source == source]
-            found.update((claim, mount) for claim in inherited if not claim.is_void)
+            found.update((claim, mount) for claim in inherited if claim.has_data)
     return found
 
 
@@ -231,17 +233,17 @@ def _slot_tasks(view: StoreView, own_id: str, service: str, slot: int) -> Iterat
         yield from view.find(TASKS, "place", f"{service_id}/{slot}")
 
 
-def _mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
+def mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
     """Return the local mounts that a task would have on a node, by their source with placeholders filled in."""
     mounts = (
         mount
         for mount in local_mounts(version.task)
         if not any(name in mount.source for name in _PER_TASK_PLACEHOLDERS)
     )
-    return {source: mount for mount in mounts if (source := _expand_source(mount.source, version, task, node))}
+    return {source: mount for mount in mounts if (source := expand_source(mount.source, version, task, node))}
 
 
-def _expand_source(source: str, version: ServiceVersion, task: Task, node: Node) -> str:
+def expand_source(source: str, version: ServiceVersion, task: Task, node: Node) -> str:
     """Return a mount's source with its placeholders filled in; empty if the template is invalid or too costly."""
     if "{{" not in source:
         return source

@@ -17,7 +17,8 @@ from swarmpy.manager.policy.pending_reasons import PendingReason, has_same_cause
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
-from swarmpy.manager.scheduler.data_locality import place_near_data, predecessor_is_stopping
+from swarmpy.manager.policy.volume_users import held_by, holding_transfers
+from swarmpy.manager.scheduler.data_locality import held_tasks, place_near_data, predecessor_is_stopping
 from swarmpy.manager.scheduler.explain import explain_nodes
 from swarmpy.manager.scheduler.filters import NodeRequirements, accepts_tasks
 from swarmpy.manager.scheduler.moves import plan_rebalance
@@ -26,7 +27,7 @@ from swarmpy.manager.scheduler.placement import PlacementResult, TaskPlacer, pla
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.yielding import Throttle, no_throttle
@@ -80,9 +81,8 @@ class Scheduler:
 
     async def run(self) -> None:
         """Schedule until cancelled."""
-        await keep_watching(
-            "scheduler", self._store, self._follow, NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
-        )
+        tables = (NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS)
+        await keep_watching("scheduler", self._store, self._follow, *tables)
 
     async def _follow(self, watch: Watch) -> None:
         self._resync()
@@ -162,6 +162,9 @@ class Scheduler:
             self._handle_task_change(task_change)
         # A claim that was released, or whose volume is gone, no longer keeps a task waiting.
         self._capacity_freed |= any(change.before is not None for change in commit.changes_to(VOLUME_CLAIMS))
+        # Nor does a transfer that has ended its hold.
+        transfers = (change.before for change in commit.changes_to(VOLUME_TRANSFERS) if change.before is not None)
+        self._capacity_freed |= any(transfer.holds_tasks for transfer in transfers)
         # Nor does capacity that a paused update will not free.
         services = (change.after for change in commit.changes_to(SERVICES) if change.after is not None)
         self._capacity_freed |= any(service.update_status.state in PAUSED for service in services)
@@ -211,12 +214,24 @@ class Scheduler:
             affinities = (
                 {task.id: affinity_of(view, task) for task in batch} if has_affinity(requirements.version) else {}
             )
-            placement = self._choose_nodes(requirements, batch, affinities)
+            placement = self._place_unless_held(requirements, batch, affinities)
             await self._assign(version_id, requirements, placement, affinities if can_store_claims(view) else {})
             self._handle_pending_commits(watch)
             if placement.waiting or version_id not in self._groups:
                 return False
         return True
+
+    def _place_unless_held(
+        self, requirements: NodeRequirements, tasks: Sequence[Task], affinities: Mapping[str, VolumeNodeAffinity]
+    ) -> PlacementResult:
+        """Return nodes for the tasks that no volume transfer holds."""
+        held = held_tasks(self._store.view(), tasks)
+        if not held:
+            return self._choose_nodes(requirements, tasks, affinities)
+        held_ids = set(chain.from_iterable(held.values()))
+        others = [task for task in tasks if task.id not in held_ids]
+        placement = self._choose_nodes(requirements, others, affinities) if others else PlacementResult({})
+        return PlacementResult(placement.nodes, {**placement.waiting, **held})
 
     def _choose_nodes(
         self, requirements: NodeRequirements, tasks: Sequence[Task], affinities: Mapping[str, VolumeNodeAffinity]
@@ -401,10 +416,13 @@ def _assign_tasks(
     """Return a transaction function that assigns the tasks and returns the ids of those it had to skip."""
 
     def change(tx: Transaction) -> list[str]:
-        skipped = []
+        skipped, transfers = [], holding_transfers(tx)
         for task_id, node_id in nodes.items():
             task, node = tx.get(TASKS, task_id), tx.get(NODES, node_id)
             if task is None or not is_waiting(task) or node is None or not accepts_tasks(node):
+                skipped.append(task_id)
+                continue
+            if held_by(tx, transfers, task):  # since the node was chosen
                 skipped.append(task_id)
                 continue
             warning = affinities[task_id].warning(node_id) if task_id in affinities else ""

@@ -32,6 +32,7 @@ from swarmpy.model.sso import Issuer
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import Upgrade
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
+from swarmpy.model.volume_transfer import VolumeTransfer
 
 
 class Row(Protocol):
@@ -245,3 +246,6 @@ AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(
     23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN, features.USERS
 )
 UPGRADES: Final[Table[Upgrade]] = Table(24, "upgrades", "upgrade", Upgrade, Scope.PUBLIC, features.UPGRADES)
+VOLUME_TRANSFERS: Final[Table[VolumeTransfer]] = Table(
+    27, "volume_transfers", "volume transfer", VolumeTransfer, Scope.ADMIN, features.VOLUME_TRANSFERS
+)

@@ -41,7 +41,7 @@ COMMANDS: Final = {
     "container": LazyCommandEntry(
         "swarmpy.cli.container.group:container", "Manage containers: stop, rm, cp, ...", CONTAINERS_SECTION
     ),
-    "volume": LazyCommandEntry("swarmpy.cli.volume:volume", "Manage volumes", CONTAINERS_SECTION),
+    "volume": LazyCommandEntry("swarmpy.cli.volume.group:volume", "Manage volumes", CONTAINERS_SECTION),
     "pull": LazyCommandEntry("swarmpy.cli.image.transfer:pull", "Download an image from a registry", IMAGES_SECTION),
     "push": LazyCommandEntry("swarmpy.cli.image.transfer:push", "Upload an image to a registry", IMAGES_SECTION),
     "build": LazyCommandEntry(

@@ -108,11 +108,25 @@ class Caller:
         """Call a client-streaming method and return its response. It is not retried, since `requests` is consumed.
 
         Raises:
-            SwarmError: the server rejected the request or did not respond by the deadline.
+            SwarmError: the server rejected the request or did not respond by the deadline; or `requests` raised it.
         """
         await self._retry_or_explain(self.check, limit_s)
+        failures: list[SwarmError] = []
+
+        async def watched() -> AsyncIterator[Any]:
+            try:
+                async for request in requests:
+                    yield request
+            except SwarmError as error:
+                failures.append(error)
+                raise
+
         try:
-            return await method(requests, timeout=limit_s)
+            return await method(watched(), timeout=limit_s)
+        except asyncio.CancelledError:
+            if failures:  # gRPC reports an error of the iterator as a cancellation
+                raise failures[0] from None
+            raise
         except grpc.RpcError as error:
             raise _translate_error(error, limit_s) from error
 

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from swarmpy.client.sso import Sso
     from swarmpy.client.stats import Stats
     from swarmpy.client.tasks import Tasks
+    from swarmpy.client.transfers import Transfers
     from swarmpy.client.upgrades import Upgrades
     from swarmpy.client.users import Users, UserTokens
     from swarmpy.client.volumes import Volumes
@@ -292,6 +293,13 @@ class Client:
         from swarmpy.client.alerts import Alerts
 
         return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call)
+
+    @cached_property
+    def transfers(self) -> Transfers:
+        from swarmpy.api.v1 import transfers_pb2
+        from swarmpy.client.transfers import Transfers
+
+        return Transfers(self._transport.control(transfers_pb2, "Transfers"), self._call, self.on_node)
 
     @cached_property
     def upgrades(self) -> Upgrades:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from swarmpy.client.local_networks import LocalNetworks
     from swarmpy.client.task_access import TaskAccess
     from swarmpy.client.upgrades import NodeReleases
+    from swarmpy.client.volume_data import VolumeData
     from swarmpy.client.volumes import Volumes
 
 MAX_REF_BYTES = 255
@@ -63,6 +64,13 @@ class NodeClient:
         from swarmpy.client.volumes import Volumes
 
         return Volumes(self._stub(volumes_pb2, "Volumes"), self._call)
+
+    @cached_property
+    def volume_data(self) -> VolumeData:
+        from swarmpy.api.v1 import transfers_pb2
+        from swarmpy.client.volume_data import VolumeData
+
+        return VolumeData(self._stub(transfers_pb2, "VolumeData"), self._call)
 
     @cached_property
     def task_access(self) -> TaskAccess:

@@ -14,6 +14,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import Upgrade
+from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.reasons import Reason
 
 GAP_KIND: Final = "events"
@@ -91,6 +92,13 @@ def upgrade_events(before: Upgrade | None, after: Upgrade, at: float) -> Iterato
     if before is None or is_new or (before.state, before.is_paused) != (after.state, after.is_paused):
         action = "paused" if after.is_paused else after.state.replace(" ", "-")
         yield _event("upgrade", action, after.id, at, {"name": after.release_version}, after.summary)
+
+
+def transfer_events(before: VolumeTransfer | None, after: VolumeTransfer, at: float) -> Iterator[NodeEvent]:
+    """Yield an event for each volume of a transfer that has reached another step, such as `move: stopping`."""
+    for volume in after.volumes if before is None or before.step is not after.step else ():
+        attributes = {"name": volume, "node": after.node_name, "node.id": after.node_id, "from": after.old_node_name}
+        yield _event("volume", f"{after.kind}: {after.status_text}", volume, at, attributes, after.details)
 
 
 def service_events(before: Service, after: Service, at: float) -> Iterator[NodeEvent]:

@@ -145,6 +145,9 @@ REBOOTS: Final = 8
 BACKUPS: Final = 8
 """Minimum feature level for backup targets, backup policies and the status of backups."""
 
+VOLUME_TRANSFERS: Final = 8
+"""Minimum feature level for moving, importing and restoring volumes, and for pinned and superseded claims."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

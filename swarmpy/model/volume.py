@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
+from swarmpy.errors import invalid
 from swarmpy.model.base import Model
 
 LOCAL: Final = "local"
@@ -18,6 +20,8 @@ OWNER_LABEL: Final = "swarmpy.volume.owner"
 
 OPTIONS: Final = ("type", "device", "o")
 """The `local` driver's options, as in `mount -t type -o o device`. `type` and `device` must be given together."""
+
+_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}", re.ASCII)
 
 
 class LocalVolume(Model, frozen=True):
@@ -40,6 +44,18 @@ class LocalVolume(Model, frozen=True):
     driver: str = ""
     is_global: bool = False
     size_bytes: int | None = None
+
+
+def is_volume_name(name: str) -> bool:
+    return _NAME.fullmatch(name) is not None
+
+
+def check_volume_name(name: str) -> None:
+    """Raise INVALID_ARGUMENT unless a local volume can have this name."""
+    if not is_volume_name(name):
+        raise invalid(
+            f"{name!r} is not a volume name: use letters, digits, '_', '.' and '-', starting with a letter or digit"
+        )
 
 
 def find_option_error(options: Mapping[str, str]) -> str:

@@ -1,13 +1,19 @@
 """Volume claims: the stored record of which node holds the data that a service's replica has written."""
 
+from typing import Final
+
 from swarmpy.model.base import Model
+
+ANY_SLOT: Final = 0
+"""The slot of a claim without a service, on a volume that a transfer has filled before any replica used it."""
 
 
 class VolumeClaim(Model, frozen=True):
     """States that a slot of a service has written to a local volume or directory on one node.
 
     A claim names its service by name, so that it outlives the service. The dispatcher writes all fields but
-    `is_released`, which the API sets. The API also clears `left_at`.
+    `is_released`, which the API sets. The API also clears `left_at`. A volume transfer pins and supersedes claims, and
+    creates those on the new copy.
 
     Attributes:
         service: the service's name, case-folded.
@@ -19,6 +25,8 @@ class VolumeClaim(Model, frozen=True):
         is_released: the user allows the slot's next task to start on another node.
         left_at: when a task of the slot started on another node, without this data, in wall seconds; 0 if none did, or
             once a user has acknowledged it.
+        is_pinned: the slot's next task waits for this node, whatever its volume affinity.
+        is_superseded: a transfer has put the slot's data on another node, so this copy no longer counts.
     """
 
     id: str
@@ -33,6 +41,13 @@ class VolumeClaim(Model, frozen=True):
     is_released: bool = False
     version: int = 0
     left_at: float = 0.0
+    is_pinned: bool = False
+    is_superseded: bool = False
+
+    @property
+    def has_data(self) -> bool:
+        """Whether the node has a copy that the slot could return to."""
+        return not self.is_void and not self.is_superseded
 
     @property
     def is_directory(self) -> bool:

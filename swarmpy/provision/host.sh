@@ -16,7 +16,7 @@ swarmpy() { /usr/local/bin/swarmpy --state-dir "$state" "$@"; }
 
 # Print the packages whose programs are missing. One that came from elsewhere, such as Docker's containerd, is kept.
 missing_packages() {
-    for pair in containerd:containerd runc:runc nft:nftables haproxy:haproxy tini:tini \
+    for pair in containerd:containerd runc:runc nft:nftables haproxy:haproxy rsync:rsync tini:tini \
         update-ca-certificates:ca-certificates; do
         has "${pair%:*}" || printf '%s ' "${pair#*:}"
     done

@@ -95,6 +95,7 @@ def _on_node(role: Role, action: str, audit: Audit = Audit.CALL) -> Policy:
 _CHANGE_NODE: Final = _on_node(Role.ADMIN, "use a node's containers, images, volumes or local networks")
 _VIEW_NODE: Final = replace(_CHANGE_NODE, audit=Audit.CHANGES)
 _UPGRADE_NODE: Final = _on_node(Role.ADMIN, "upgrade the cluster", Audit.FIRST_CALL)
+_TRANSFER_ON_NODE: Final = _on_node(Role.ADMIN, "move, export or import volumes")
 
 _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Control": {
@@ -155,6 +156,10 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "GetUpgrade": Policy(Runs.READ, Role.VIEWER, "view the cluster"),
         "StartUpgrade ControlUpgrade": Policy(Runs.LEADER, Role.ADMIN, "upgrade the cluster"),
     },
+    "Transfers": {
+        "ListTransfers LocateVolume": Policy(Runs.READ, Role.ADMIN, "move, export or import volumes"),
+        "MoveVolume ImportVolume CancelTransfer": Policy(Runs.LEADER, Role.ADMIN, "move, export or import volumes"),
+    },
     "Routes": {
         "ListRoutes": Policy(Runs.LEADER_UNLESS_STALE, Role.VIEWER, "view routes"),
         "GetInternalRoot": Policy(Runs.READ, Role.VIEWER, "view routes"),
@@ -182,6 +187,11 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "Images": {"List Get": _VIEW_NODE, "Pull Push Tag Remove Prune Load Save Login Resolve Tags Search": _CHANGE_NODE},
     "Volumes": {"List Get": _VIEW_NODE, "Create Remove Prune": _CHANGE_NODE},
+    "VolumeData": {
+        "Export Import": _TRANSFER_ON_NODE,
+        # The leader calls these.
+        "Prepare Send Receive Swap SetAside": replace(_TRANSFER_ON_NODE, audit=Audit.CHANGES, user_port=False),
+    },
     "LocalNetworks": {"List Get": _VIEW_NODE, "Create Remove": _CHANGE_NODE},
     "NodeReleases": {
         "CheckUpload UploadArchive DiscardArchive": _UPGRADE_NODE,

@@ -13,7 +13,7 @@ import pytest
 
 from tests.sim.production.cluster import simulated_cluster
 from tests.sim.production.model import Model
-from tests.sim.production.operations import OPERATIONS, Operations
+from tests.sim.production.operations import DATA_OPERATIONS, OPERATIONS, Operations
 from tests.sim.production.rules import TaskObserver, check_rules
 from tests.sim.production.virtual_time import VirtualTimeLoop
 
@@ -24,7 +24,7 @@ else:
     SEEDS = range(1000 if os.environ.get("HYPOTHESIS_PROFILE") == "soak" else 20)
 
 
-async def simulate(seed: int) -> str:
+async def simulate(seed: int, weights=OPERATIONS) -> str:
     """Return the first broken rule with the steps that led to it; empty if all rules held."""
     rng, model = random.Random(seed), Model()
     observer = TaskObserver(model)
@@ -33,7 +33,7 @@ async def simulate(seed: int) -> str:
         operations = Operations(cluster, model, rng)
         try:
             await operations.create_stack()
-            for operation in rng.choices(list(OPERATIONS), list(OPERATIONS.values()), k=STEPS):
+            for operation in rng.choices(list(weights), list(weights.values()), k=STEPS):
                 operations.log.append(f"-- {cluster.clock.now():.1f} {operation.__name__}")
                 await operation(operations)
                 await cluster.wait(rng.choice([0, 0, 1, 3]))
@@ -47,4 +47,11 @@ async def simulate(seed: int) -> str:
 def test_random_operations_keep_the_rules(seed: int) -> None:
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         failure = runner.run(simulate(seed))
+    assert not failure, failure
+
+
+@pytest.mark.parametrize("seed", SEEDS[: max(len(SEEDS) // 4, 1)])
+def test_random_moves_of_volumes_keep_the_rules(seed: int) -> None:
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        failure = runner.run(simulate(seed, DATA_OPERATIONS))
     assert not failure, failure

@@ -133,6 +133,7 @@ NEEDS: Final = {
     "pebble": _apt("pebble", "pebble", "pebble-challtestsrv"),
     "ps": _apt("procps", "ps", "pgrep"),
     "redis-server": _apt("redis-server", "redis-server", "redis-cli"),
+    "rsync": _apt("rsync", "rsync"),
     "runc": _apt("runc", "runc"),
     "sshd": _apt("openssh-server", "sshd", "ssh", "ssh-keygen"),
     "sysctl": _apt("procps", "sysctl"),

@@ -4,15 +4,22 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from swarmpy.model.node import Platform
+from swarmpy.model.spec import Mount
+from swarmpy.model.states import MountType
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.containerd.types import Process, ProcessStatus
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.volume.api import VolumeApi
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.store import VolumeStore
+from swarmpy.worker.volume.transfers import VolumeTransfers
 from swarmpy.worker.volume.users import VolumeUsageReader
 from tests.support.clock import FakeClock
+from tests.support.container_tasks import task
 from tests.support.containers import FakeContainerd
 
 
@@ -30,3 +37,14 @@ class VolumeNode:
         self.catalog = VolumeCatalog(self.volumes, self.drivers, users, clock)
         self.reserved: list[str] = []
         self.api = VolumeApi(self.catalog, reserved=lambda: self.reserved)
+        self.running: set[str] = set()
+        self.transfers = VolumeTransfers(self.catalog, self._processes, clock)
+
+    def add_user(self, container_id: str, volume: str, *, is_running=False, is_standalone=False) -> None:
+        mount = Mount(type=MountType.VOLUME, source=volume, target="/d")
+        self.tasks.append(replace(task(container_id, mounts=(mount,)), local=is_standalone))
+        if is_running:
+            self.running.add(container_id)
+
+    async def _processes(self) -> list[Process]:
+        return [Process(one, "", 1, ProcessStatus.RUNNING, "", "", "", False, None) for one in self.running]

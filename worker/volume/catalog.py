@@ -101,7 +101,7 @@ class VolumeCatalog:
             SwarmError: FAILED_PRECONDITION, the volume exists and cannot be what is asked for; UNAVAILABLE, a plugin
                 that may have it does not respond; NOT_FOUND, the node has no such driver.
         """
-        async with self._lock(wanted.name):
+        async with self.lock(wanted.name):
             found = await self._ensure(wanted)
             _check_owner(found, wanted)
             if found.driver:
@@ -111,7 +111,7 @@ class VolumeCatalog:
 
     async def create(self, wanted: Volume) -> Volume:
         """Return the volume, creating it if it is missing. Raises ALREADY_EXISTS if it exists with other options."""
-        async with self._lock(wanted.name):
+        async with self.lock(wanted.name):
             found = await self._ensure(wanted)
         if wanted.options and wanted.options != found.options:
             raise SwarmError(
@@ -201,7 +201,7 @@ class VolumeCatalog:
         if not found.options:
             users = (await self.users.usage()).by_path.get(str(self.local.host_path(found)), ())
             if users or not await asyncio.to_thread(self.local.is_empty, found.name):
-                state = f"is used by {_format_containers(users)}" if users else "holds data"
+                state = f"is used by {format_containers(users)}" if users else "holds data"
                 raise precondition(
                     f"volume {found.name} {state} on this node's disk, which the new driver options would hide: give"
                     " the new volume another name, or copy the data and remove the volume"
@@ -221,7 +221,7 @@ class VolumeCatalog:
         Raises:
             SwarmError: NOT_FOUND; FAILED_PRECONDITION, containers use it, or its plugin refuses; UNAVAILABLE.
         """
-        async with self._lock(name):
+        async with self.lock(name):
             try:
                 found = await self.find(name)
             except SwarmError:
@@ -242,7 +242,7 @@ class VolumeCatalog:
     async def _check_unused(self, found: VolumeWithPath, ignoring: Collection[str]) -> None:
         if users := (await self.users.usage()).containers_using(*found).difference(ignoring):
             raise precondition(
-                f"volume {found.volume.name} is in use by {_format_containers(users)}: remove what uses it first"
+                f"volume {found.volume.name} is in use by {format_containers(users)}: remove what uses it first"
             )
 
     async def remove_unused(self, names: Iterable[str], *, ignoring: Collection[str]) -> None:
@@ -267,7 +267,7 @@ class VolumeCatalog:
             SwarmError: the disk is full or cannot be written.
         """
         for volume in await asyncio.to_thread(self._owned_by, task_id):
-            async with self._lock(volume.name):
+            async with self.lock(volume.name):
                 if volume.driver:
                     await asyncio.to_thread(self.records.save, replace(volume, shared=True))
                 else:
@@ -282,7 +282,8 @@ class VolumeCatalog:
         volumes = (*self.local.list(f"{task_id}-*"), *self.records.list())
         return [volume for volume in volumes if volume.task_id == task_id and not volume.shared]
 
-    def _lock(self, name: str) -> asyncio.Lock:
+    def lock(self, name: str) -> asyncio.Lock:
+        """Return the lock of a name. While it is held, no container gets the volume, and it is not removed."""
         return self._locks.setdefault(name, asyncio.Lock())
 
 
@@ -315,7 +316,7 @@ def _driver_conflict_error(found: Volume, driver: str) -> SwarmError:
     )
 
 
-def _format_containers(users: Collection[str]) -> str:
+def format_containers(users: Collection[str]) -> str:
     shown = ", ".join(map(short_id, sorted(users)[:3]))
     rest = f" and {len(users) - 3} more" if len(users) > 3 else ""
     return f"container{'s' if len(users) > 1 else ''} {shown}{rest}"

@@ -52,6 +52,16 @@ def local_names(volumes: VolumeStore, candidates: Iterable[Volume], mountinfo: s
     return {volume.name for volume in candidates if not volume.driver and not volume.is_anonymous and is_local(volume)}
 
 
+def is_plain_directory(volumes: VolumeStore, volume: Volume) -> bool:
+    """Return whether a volume's data is a directory on the node's own disk, with nothing mounted on it or inside it."""
+    mountinfo, inside = (
+        _MOUNTINFO.read_text(errors="surrogateescape"),
+        f"{volumes.directory().resolve() / volume.name}/",
+    )
+    has_mounts = any(f"{point}/".startswith(inside) for point in mount_points(mountinfo))
+    return not volume.options and not has_mounts and bool(local_names(volumes, [volume], mountinfo))
+
+
 async def _watch_changes(volumes: VolumeStore, events: EventBus, since: float, report: Report) -> None:
     names = await asyncio.to_thread(lambda: _read_local_names(volumes, volumes.list()))
     report(frozenset(names))

@@ -6,7 +6,8 @@ when a volume is created, changed or removed.
 
 A new volume is populated in stages: the content is copied to `_copy`, which is renamed to `_whole` when complete, and
 its entries are then moved into `_data`. An interrupted copy thus never requires deleting from `_data`, which may hold
-user data. The `_data` directory itself is never replaced, because containers may have it mounted.
+user data. The `_data` directory itself is never replaced, because containers may have it mounted. Only a transfer
+renames whole volumes, on which no container is running.
 """
 
 from __future__ import annotations
@@ -26,16 +27,14 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, invalid, not_found
-from swarmpy.files import sync_file_system, write_atomic
+from swarmpy.errors import Code, SwarmError, not_found, precondition
+from swarmpy.files import sync_directory, sync_file_system, write_atomic
 from swarmpy.model.base import Model
-from swarmpy.model.volume import ANONYMOUS, LOCAL
+from swarmpy.model.volume import ANONYMOUS, LOCAL, check_volume_name, is_volume_name
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback, ignore_change
 
-NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*", re.ASCII)
 _GENERATED_NAME: Final = re.compile("[0-9a-f]{64}")
-_MAX_NAME_LENGTH: Final = 255
 _DATA_DIR: Final = "_data"
 _STAGING_DIR: Final = "_copy"
 _STAGED_DIR: Final = "_whole"
@@ -131,10 +130,7 @@ class VolumeStore:
         Raises:
             SwarmError: INVALID_ARGUMENT if the name is invalid; RESOURCE_EXHAUSTED if the disk cannot be written.
         """
-        if NAME_PATTERN.fullmatch(name) is None or len(name) > _MAX_NAME_LENGTH:
-            raise invalid(
-                f"{name!r} is not a volume name: use letters, digits, '_', '.' and '-', starting with a letter or digit"
-            )
+        check_volume_name(name)
         wanted = Volume(name=name, labels=dict(labels or {}), task_id=task_id, options=dict(options or {}))
         with self._write_lock:
             return self._ensure(msgspec.structs.replace(wanted, shared=shared, named=not task_id))
@@ -229,7 +225,7 @@ class VolumeStore:
 
     def find(self, name: str) -> Volume | None:
         """Return one volume, or None if there is none."""
-        return self._read(name) if NAME_PATTERN.fullmatch(name) and len(name) <= _MAX_NAME_LENGTH else None
+        return self._read(name) if is_volume_name(name) else None
 
     def get(self, name: str) -> Volume:
         """Return the volume with this name.
@@ -241,6 +237,28 @@ class VolumeStore:
         if found is None:
             raise not_found(f"there is no volume {name!r} on this node")
         return found
+
+    def rename(self, name: str, new_name: str) -> None:
+        """Rename a volume. Raises FAILED_PRECONDITION if the disk fails, or the new name is taken."""
+        self._rename_all({name: new_name})
+
+    def swap(self, name: str, staged: str, replaced: str) -> None:
+        """Rename the volume `name`, if there is one, to `replaced`, and `staged` to `name`. Raises like `rename`."""
+        self._rename_all({name: replaced, staged: name} if (self._root / name).exists() else {staged: name})
+
+    def _rename_all(self, new_names: Mapping[str, str]) -> None:
+        """Rename volumes in order, and undo that if one fails. Listeners hear of it only when all are in place."""
+        try:
+            with self._write_lock, contextlib.ExitStack() as undo:
+                for old, new in new_names.items():
+                    undo.callback((self._root / old).rename(self._root / new).rename, self._root / old)
+                sync_directory(self._root)
+                undo.pop_all()
+        except OSError as error:
+            raise precondition(f"cannot rename a volume in {self._root}: {error.strerror}") from error
+        for old, new in new_names.items():
+            self._on_change("destroy", old, LOCAL)
+            self._on_change("create", new, LOCAL)
 
     def remove(self, name: str) -> None:
         """Delete a volume and its data. Files that cannot be deleted are logged and left behind.
@@ -271,10 +289,13 @@ class VolumeStore:
             shutil.rmtree(leftover, onerror=_log_removal_error)
 
     def _read(self, name: str) -> Volume | None:
-        """Return a volume's record, or None if there is none. A corrupt record is replaced by a default one."""
+        """Return a volume's record, or None if there is none. A corrupt record is replaced by a default one.
+
+        The directory's name overrides the record's, so that renaming a volume is atomic and needs no free space.
+        """
         path = self._root / name / _RECORD_FILE
         try:
-            return msgspec.json.decode(read_record(path), type=Volume)
+            return msgspec.structs.replace(msgspec.json.decode(read_record(path), type=Volume), name=name)
         except FileNotFoundError:
             return None
         except (msgspec.DecodeError, OSError) as error:

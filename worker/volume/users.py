@@ -25,11 +25,12 @@ class ContainerRecords(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class VolumeUsage:
-    """Container ids indexed by mount source path and by requested volume name, plus the set of all ids."""
+    """Container ids indexed by mount source path and by requested volume name, plus all ids and the standalone ones."""
 
     by_path: Mapping[str, Collection[str]]
     by_name: Mapping[str, Collection[str]]
     container_ids: Collection[str]
+    standalone_ids: Collection[str]
 
     def containers_using(self, volume: Volume, mountpoint: str) -> set[str]:
         """Return the containers that use a volume, running or not."""
@@ -64,12 +65,14 @@ class VolumeUsageReader:
         for container in await self._containers.list():
             for source in _mount_sources(container):
                 by_path[source].add(container.id)
-        node, container_ids = self._node(), set()
+        node, container_ids, standalone_ids = self._node(), set(), set()
         async for task in iterate_cooperatively(self._tasks()):
             container_ids.add(task.id)
+            if task.local:
+                standalone_ids.add(task.id)
             for name in _volume_names(task, node):
                 by_name[name].add(task.id)
-        return VolumeUsage(by_path, by_name, container_ids)
+        return VolumeUsage(by_path, by_name, container_ids, standalone_ids)
 
 
 def _mount_sources(container: Container) -> Collection[str]:

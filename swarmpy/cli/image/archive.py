@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
-from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import usage_error
-from swarmpy.cli.output.archive import write_archive
+from swarmpy.cli.output.archive import STDIN_ARGUMENT, open_archive, write_archive
 from swarmpy.cli.session import Session
-from swarmpy.errors import Code, SwarmError, invalid
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-
-STDIN_ARGUMENT: Final = "-"
 
 
 @click.command("import")
@@ -39,7 +34,7 @@ def import_(session: Session, given: str, quiet: bool, file: str, name: str) -> 
     if given and file:
         raise usage_error("specify the archive with either --input or FILE, not both")
     source = "standard input" if path == STDIN_ARGUMENT else path
-    with _open_archive(path) as archive:
+    with open_archive(path) as archive:
 
         async def work(client: Client) -> list[str]:
             from swarmpy.client.images import pieces_of
@@ -48,17 +43,6 @@ def import_(session: Session, given: str, quiet: bool, file: str, name: str) -> 
 
         for loaded in session.run(work):
             session.echo(loaded if quiet else f"Loaded image: {loaded}")
-
-
-def _open_archive(path: str) -> IO[bytes]:
-    if path == STDIN_ARGUMENT:
-        if sys.stdin is None or sys.stdin.isatty():
-            raise invalid("cannot read an archive from a terminal: specify a file, or redirect standard input")
-        return sys.stdin.buffer
-    try:
-        return Path(path).open("rb")
-    except OSError as error:
-        raise SwarmError(Code.NOT_FOUND, f"cannot read {path}: {(error.strerror or str(error)).lower()}") from error
 
 
 @click.command()

@@ -1,4 +1,4 @@
-"""Saving of archives streamed from the node. Files are written atomically."""
+"""Archives that are streamed to and from a node. Files are written atomically."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, TypeAlias
+from typing import IO, TYPE_CHECKING, Final, TypeAlias
 
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, invalid
@@ -15,7 +15,20 @@ from swarmpy.errors import Code, SwarmError, invalid
 if TYPE_CHECKING:
     from swarmpy.client import Client
 
+STDIN_ARGUMENT: Final = "-"
 ChunkSource: TypeAlias = "Callable[[Client], AsyncIterator[bytes]]"
+
+
+def open_archive(path: str) -> IO[bytes]:
+    """Open an archive that the user has named, which may be `STDIN_ARGUMENT`."""
+    if path == STDIN_ARGUMENT:
+        if sys.stdin is None or sys.stdin.isatty():
+            raise invalid("cannot read an archive from a terminal: specify a file, or redirect standard input")
+        return sys.stdin.buffer
+    try:
+        return Path(path).open("rb")
+    except OSError as error:
+        raise SwarmError(Code.NOT_FOUND, f"cannot read {path}: {(error.strerror or str(error)).lower()}") from error
 
 
 def write_archive(session: Session, output: str, chunks: ChunkSource) -> None:

@@ -24,8 +24,8 @@ from swarmpy.cli.system.events import events
 from swarmpy.cli.system.info import info
 from swarmpy.cli.system.remote_access import dial_stdio, serve_status
 from swarmpy.cli.system.shutdown import shutdown
-from swarmpy.cli.volume import ls as list_volumes
-from swarmpy.cli.volume import remove_unused as remove_unused_volumes
+from swarmpy.cli.volume.group import ls as list_volumes
+from swarmpy.cli.volume.group import remove_unused as remove_unused_volumes
 from swarmpy.errors import Code, SwarmError, invalid
 
 if TYPE_CHECKING:

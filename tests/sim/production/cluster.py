@@ -7,15 +7,17 @@ import itertools
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.api.v1 import edge_pb2
+from swarmpy.api.v1 import edge_pb2, transfers_pb2
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.api.routes_servicer import RoutesServicer
+from swarmpy.manager.api.transfers import TransfersServicer
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
@@ -27,6 +29,8 @@ from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
+from swarmpy.manager.transfers.loop import TransferRunner
+from swarmpy.manager.transfers.sources import MoveSource, UploadedSource
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import Backend, TargetPort, backends_for
@@ -35,8 +39,10 @@ from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.route_status import RouteListing
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeRole
+from swarmpy.model.volume_transfer import TransferKind
 from swarmpy.rpc.convert import from_proto, unpack
 from swarmpy.security.names import CertificateSubject
+from tests.sim.production.disks import Disks
 from tests.sim.production.virtual_time import LoopClock
 from tests.sim.production.worker import TICK_S, Observer, Process, Worker
 from tests.support.api import control_servicer
@@ -52,6 +58,7 @@ class SimulatedCluster:
     def __init__(self, store: Store, group: asyncio.TaskGroup, observer: Observer) -> None:
         self.store, self.clock, self._group = store, LoopClock(), group
         self.workers = {name: Worker(name, self.clock, observer) for name in NODE_NAMES}
+        self.disks = Disks(self.workers, self.clock)
         self._random_bytes, self._request_ids = random_source(), itertools.count(1)
         self._api_store = GuardedStore(store, (check_roles, check_changes), ())
         self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
@@ -72,13 +79,18 @@ class SimulatedCluster:
             random_bytes=random_bytes,
             peer=lambda worker: CertificateSubject("c", worker.name, NodeRole.WORKER),
         )
+        scheduler = Scheduler(store, clock)
+        explain = partial(scheduler.explain, on_each_node=True)
+        self._transfers = TransfersServicer(self._api_store, clock, random_bytes, explain)
+        sources = {TransferKind.MOVE: MoveSource(self.disks, clock), TransferKind.IMPORT: UploadedSource()}
         loops = (
             dispatcher,
             Allocator(store, clock),
-            Scheduler(store, clock),
+            scheduler,
             Orchestrator(store, clock=clock, random_bytes=random_bytes),
             ConstraintEnforcer(store),
             RebootRunner(store, self.raft, clock, self._order_reboot),
+            TransferRunner(store, clock, self.disks, sources, dispatcher.claims.has_reported),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
         )
@@ -99,6 +111,7 @@ class SimulatedCluster:
             await self.clock.sleep(TICK_S)
             for worker in self.workers.values():
                 worker.tick()
+            self.disks.tick()
         revision = -1
         while revision != self.store.revision:
             revision = self.store.revision
@@ -106,11 +119,17 @@ class SimulatedCluster:
 
     async def call(self, caller: Principal, method: str, **fields):
         """Call the control API as a user. Structs in `fields` must be converted already."""
-        request = getattr(pb, f"{method}Request")(**fields)
+        return await self._call(self._control, caller, f"Control/{method}", getattr(pb, f"{method}Request")(**fields))
+
+    async def call_transfers(self, caller: Principal, method: str, **fields):
+        request = getattr(transfers_pb2, f"{method}Request")(**fields)
+        return await self._call(self._transfers, caller, f"Transfers/{method}", request)
+
+    async def _call(self, servicer, caller: Principal, method: str, request):
         if "request_id" in request.DESCRIPTOR.fields_by_name:
             request.request_id = str(next(self._request_ids))
-        with acting_as(replace(caller, method=f"/swarmpy.api.v1.Control/{method}")):
-            return await getattr(self._control, method)(request, None)
+        with acting_as(replace(caller, method=f"/swarmpy.api.v1.{method}")):
+            return await getattr(servicer, method.partition("/")[2])(request, None)
 
     def service(self, name: str) -> Service:
         (service,) = self.store.view().find(SERVICES, "name", name)

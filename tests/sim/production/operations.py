@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.client.convergence import Convergence
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.policy.volume_users import active_transfer
 from swarmpy.manager.store.tables import SECRETS, SERVICES
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseAction
@@ -128,6 +129,20 @@ class Operations:
         else:
             await self._call(ADMIN, "RebootNodes", refs=self.rng.sample(NODE_NAMES, self.rng.randint(1, 3)))
 
+    async def move_volume(self) -> None:
+        """Move a volume to any node, or cancel its move."""
+        name = self.rng.choice(sorted(self.model.data_nodes))
+        method, fields = "MoveVolume", {"to_node": self.rng.choice(NODE_NAMES)}
+        if active_transfer(self.cluster.store.view(), name):
+            method, fields = "CancelTransfer", {}
+        try:
+            await self.cluster.call_transfers(ADMIN, method, name=name, **fields)
+            self.log.append(f"{method} {name} {fields}")
+        except SwarmError as error:
+            if error.code not in REFUSALS:
+                raise
+            self.log.append(f"{method} refused: {error.message}")
+
     async def acknowledge_data(self) -> None:
         for name in sorted(self.model.left_behind):
             assert await self._call(OPERATOR, "AcknowledgeData", ref=name), "rule 7: the advice cannot be followed"
@@ -239,3 +254,16 @@ OPERATIONS = {
     Operations.wait: 5,
 }
 """Each operation with its weight."""
+
+DATA_OPERATIONS = {
+    Operations.move_volume: 8,
+    Operations.deploy: 2,
+    Operations.restart: 1,
+    Operations.drain: 2,
+    Operations.reboot: 1,
+    Operations.acknowledge_data: 1,
+    Operations.lose_node: 2,
+    Operations.change_leader: 2,
+    Operations.wait: 4,
+}
+"""A second mix, in which moves of volumes are frequent enough to meet the faults."""

@@ -11,7 +11,7 @@
 
 from __future__ import annotations
 
-from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.model.issues import Condition
 from swarmpy.model.states import NodeState, TaskState
 from tests.sim.production.cluster import SimulatedCluster
@@ -26,9 +26,11 @@ class TaskObserver:
 
     def __init__(self, model: Model) -> None:
         self._model = model
+        self._followed_transfers: set[str] = set()
 
     def started(self, process: Process) -> None:
         model = self._model
+        self._follow_transfers()
         for volume in process.volumes:
             if model.data_nodes.setdefault(volume, process.node) != process.node:
                 if volume not in model.excused:
@@ -36,6 +38,13 @@ class TaskObserver:
                 model.data_nodes[volume] = process.node
                 model.excused.discard(volume)
                 model.left_behind.add(process.version.name)
+
+    def _follow_transfers(self) -> None:
+        """Update the model with the data that transfers have put on other nodes."""
+        for transfer in sorted(self.cluster.store.view().all(VOLUME_TRANSFERS), key=lambda one: one.created_at):
+            if transfer.is_committed and transfer.id not in self._followed_transfers:
+                self._followed_transfers.add(transfer.id)
+                self._model.data_nodes.update(dict.fromkeys(transfer.volumes, transfer.node_id))
 
     def stopping(self, process: Process) -> None:
         if process.version.name != QUORUM:

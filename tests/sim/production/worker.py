@@ -97,7 +97,7 @@ class Worker:
                 hello.description.CopyFrom(to_proto(replace(DESCRIPTION, hostname=self.name)))
                 hello.reports.extend(map(_report, self.processes.values()))
                 self._send(hello=hello)
-                self._send(local_volumes=pb.LocalVolumeNames(names=sorted(self.volumes)))
+                self.report_volumes()
                 with contextlib.suppress(SwarmError):  # the leader ended the session
                     await servicer.Session(_read(outbox), self)
             await self._clock.sleep(TICK_S)
@@ -119,6 +119,9 @@ class Worker:
             self.disconnect(loses_power=True)
             self.returns_at = self._clock.now() + self.boot_time_s
         return self.reboot_refusal
+
+    def report_volumes(self) -> None:
+        self._send(local_volumes=pb.LocalVolumeNames(names=sorted(self.volumes)))
 
     def tick(self) -> None:
         self._send(heartbeat=pb.Heartbeat())
@@ -172,7 +175,7 @@ class Worker:
 
     def _start(self, process: Process) -> None:
         self.volumes.update(process.volumes)
-        self._send(local_volumes=pb.LocalVolumeNames(names=sorted(self.volumes)))
+        self.report_volumes()
         self._set_status(process, state=TaskState.RUNNING)
         self._observer.started(process)
 

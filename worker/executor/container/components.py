@@ -106,6 +106,10 @@ class LazyImageStore:
         assert self._components is not None, "the image store has not been opened yet"
         return self._components.images.snapshotter
 
+    async def prefetch(self, reference: str, auth: Credentials | None, stack: str) -> None:
+        """Pull a missing image for a stack's task that is about to come to this node."""
+        await (await self.open()).ensure(reference, auth=auth, for_service=True, stack=stack)
+
     async def ensure(
         self,
         reference: str,

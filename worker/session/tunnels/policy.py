@@ -1,9 +1,9 @@
 """The calls that managers may make on this node through a tunnel.
 
 The node enforces this, not the manager. Managers may inspect the node, free its disk space and enter service tasks,
-which they created. They may upgrade and reboot it, unless its node.toml has opted out. They may not run, enter or stop
-standalone containers, replace images with their own data, or change the node's membership. SECURITY.md has the same
-list for administrators.
+which they created. They may read and replace named volumes, which a service could mount anyway. They may upgrade and
+reboot the node, unless its node.toml has opted out. They may not run, enter or stop standalone containers, replace
+images with their own data, or change the node's membership. SECURITY.md has the same list for administrators.
 """
 
 from __future__ import annotations
@@ -112,6 +112,13 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "NodeReleases/StageRelease": None,
     "NodeReleases/SwitchRelease": None,
     "NodeReleases/PruneReleases": None,
+    "VolumeData/Prepare": None,
+    "VolumeData/Send": None,
+    "VolumeData/Receive": None,
+    "VolumeData/Swap": None,
+    "VolumeData/SetAside": None,
+    "VolumeData/Export": None,
+    "VolumeData/Import": None,
     "Volumes/List": None,
     "Volumes/Get": None,
     "Volumes/Create": None,

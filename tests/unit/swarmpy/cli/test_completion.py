@@ -26,7 +26,7 @@ def offered(shell: Shell, line: str) -> list[str]:
         ("swarmpy serv", ["service"]),
         ("swarmpy vol", ["volume"]),
         ("swarmpy service ro", ["rollback"]),
-        ("swarmpy volume i", ["inspect"]),
+        ("swarmpy volume i", ["import", "inspect"]),
         ("swarmpy service create --health-ht", ["--health-http"]),
         ("swarmpy service update --update-order ", ["start-first", "stop-first"]),
         ("swarmpy service rm ", ["api", "web"]),

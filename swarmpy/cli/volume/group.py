@@ -18,6 +18,7 @@ from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list, show_objects
 from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
+from swarmpy.cli.volume.transfers import cancel, export, import_, move, transfers
 from swarmpy.docker_json.filters import VOLUME_FILTERS, matches_volume
 from swarmpy.docker_json.volume import volume_with_users
 from swarmpy.model.labels import PruneFilter, asked_pruning
@@ -47,7 +48,11 @@ PRUNE_ALL_WARNING: Final = "WARNING! This will remove all local volumes not used
 
 @click.group(cls=CommandGroup)
 def volume() -> None:
-    """Manage volumes on this node."""
+    """Manage volumes on this node, and move their data between nodes."""
+
+
+for _command in (cancel, export, import_, move, transfers):
+    volume.add_command(_command)
 
 
 @volume.command()

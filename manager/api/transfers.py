@@ -1,0 +1,154 @@
+"""The Transfers gRPC service: starts, lists and cancels volume transfers. The leader's loop executes them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import transfers_pb2 as pb
+from swarmpy.api.v1 import transfers_pb2_grpc
+from swarmpy.clock import Clock
+from swarmpy.errors import invalid, not_found, precondition
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.api.preconditions import checked_request_id
+from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.policy.volume_users import active_transfer, data_nodes
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.transfers import requests
+from swarmpy.manager.transfers.claims import affected_users
+from swarmpy.model.service import ServiceVersion
+from swarmpy.model.verdict import NodeVerdict
+from swarmpy.model.volume import check_volume_name
+from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.rpc.convert import fill
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+
+class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
+    """`explain` returns the scheduler's verdict on each node for the next task of a service version."""
+
+    def __init__(
+        self,
+        store: ApiStore,
+        clock: Clock,
+        random_bytes: RandomBytes,
+        explain: Callable[[ServiceVersion], Sequence[NodeVerdict]],
+    ) -> None:
+        self._store, self._clock, self._random_bytes, self._explain = store, clock, random_bytes, explain
+
+    async def ListTransfers(self, request: pb.ListTransfersRequest, context: Any) -> pb.ListTransfersResponse:
+        response = pb.ListTransfersResponse()
+        for transfer in sorted(self._store.view().all(VOLUME_TRANSFERS), key=lambda one: (one.created_at, one.id)):
+            fill(response.transfers.add(), transfer)
+        return response
+
+    async def LocateVolume(self, request: pb.LocateVolumeRequest, context: Any) -> pb.LocateVolumeResponse:
+        return pb.LocateVolumeResponse(node_id=_only_data_node(self._store.view(), request.name, "--node"))
+
+    async def MoveVolume(self, request: pb.MoveVolumeRequest, context: Any) -> pb.TransferResponse:
+        def build(view: StoreView) -> VolumeTransfer:
+            source = find_node(view, request.from_node).id if request.from_node else ""
+            source = source or _only_data_node(view, request.name, "--from")
+            volumes = requests.volumes_used_with(view, request.name, source)
+            transfer = VolumeTransfer(id=new_id(self._random_bytes), volumes=volumes, old_node_id=source)
+            target = find_node(view, request.to_node).id if request.to_node else self._choose_node(view, transfer)
+            transfer = requests.check(view, replace(transfer, node_id=target))
+            if problem := self._scheduling_problem(view, transfer):
+                raise precondition(f"cannot move volume {transfer.name} to node {transfer.node_name}: {problem}")
+            return transfer
+
+        return await self._start(request, build)
+
+    async def ImportVolume(self, request: pb.ImportVolumeRequest, context: Any) -> pb.TransferResponse:
+        if not (request.transfer_id.isascii() and request.transfer_id.isalnum() and len(request.transfer_id) <= 64):
+            raise invalid("a transfer's id must consist of up to 64 letters and digits")
+
+        def build(view: StoreView) -> VolumeTransfer:
+            name, holders = request.name, data_nodes(view, request.name)
+            node_id = find_node(view, request.node).id if request.node else _only_data_node(view, name, "--node")
+            if len(holders) > 1 and node_id not in holders:
+                raise precondition(f"{_several_copies(view, name, holders)}: choose one of them with --node")
+            old_node_id = node_id if node_id in holders else next(iter(holders), "")
+            return VolumeTransfer(
+                id=request.transfer_id,
+                kind=TransferKind.IMPORT,
+                volumes=(name,),
+                node_id=node_id,
+                old_node_id=old_node_id,
+            )
+
+        return await self._start(request, build)
+
+    async def CancelTransfer(self, request: pb.CancelTransferRequest, context: Any) -> pb.TransferResponse:
+        def change(tx: Transaction) -> VolumeTransfer:
+            if (transfer := active_transfer(tx, request.name)) is None:
+                raise not_found(f"volume {request.name} has no transfer in progress: see `swarmpy volume transfers`")
+            return requests.cancel(tx, transfer)
+
+        return _response(await self._store.update(change, request_id=checked_request_id(request)))
+
+    async def _start(
+        self, request: pb.MoveVolumeRequest | pb.ImportVolumeRequest, build: Callable[[StoreView], VolumeTransfer]
+    ) -> pb.TransferResponse:
+        check_volume_name(request.name)
+        if request.dry_run:
+            view = self._store.view()
+            transfer = requests.check(view, build(view))
+            users = affected_users(view, transfer)
+            return _response(transfer, sorted({user.name for user in users if user.task.is_wanted}))
+        now_s, request_id = self._clock.now(), checked_request_id(request)
+        return _response(
+            await self._store.update(lambda tx: requests.create(tx, build(tx), now_s), request_id=request_id)
+        )
+
+    def _choose_node(self, view: StoreView, transfer: VolumeTransfer) -> str:
+        """Return the id of the node with the fewest tasks among those that a move could go to."""
+        problems = []
+        others = (node for node in view.all(NODES) if node.id != transfer.old_node_id)
+        for node in sorted(others, key=lambda node: (_wanted_tasks(view, node.id), node.name)):
+            candidate = requests.with_node_names(view, replace(transfer, node_id=node.id))
+            if not (problem := requests.obstacle(view, candidate) or self._scheduling_problem(view, candidate)):
+                return node.id
+            problems.append(f"{node.name}: {problem}")
+        causes = "; ".join(problems[:3]) or "the swarm has no other node"
+        raise precondition(f"no node can take volume {transfer.name} ({causes})")
+
+    def _scheduling_problem(self, view: StoreView, transfer: VolumeTransfer) -> str:
+        """Return why the scheduler would not assign a replica to the node; empty if it would. Jobs finish first."""
+        users = affected_users(view, transfer)
+        versions = {version.id: version for task, version in users if task.is_wanted and not task.iteration}
+        for version in versions.values():
+            for verdict in self._explain(version):
+                if verdict.node_id == transfer.node_id and verdict.obstacles:
+                    return f"{version.name} cannot run there ({verdict.obstacles[0]})"
+        return ""
+
+
+def _only_data_node(view: StoreView, volume: str, flag: str) -> str:
+    nodes = data_nodes(view, volume)
+    if not nodes:
+        raise not_found(f"no replica of a service has written to a local volume {volume}: name the node with {flag}")
+    if len(nodes) > 1:
+        raise precondition(f"{_several_copies(view, volume, nodes)}: choose one with {flag}")
+    return nodes[0]
+
+
+def _several_copies(view: StoreView, volume: str, node_ids: Sequence[str]) -> str:
+    names = sorted(requests.node_name(view, node_id) for node_id in node_ids)
+    return f"the replicas have separate copies of volume {volume} on the nodes {', '.join(names)}"
+
+
+def _wanted_tasks(view: StoreView, node_id: str) -> int:
+    return sum(task.is_wanted for task in view.find(TASKS, "node_id", node_id))
+
+
+def _response(transfer: VolumeTransfer, replicas: Sequence[str] = ()) -> pb.TransferResponse:
+    response = pb.TransferResponse(replicas=replicas)
+    fill(response.transfer, transfer)
+    return response

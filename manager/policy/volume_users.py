@@ -1,0 +1,99 @@
+"""Lookups by volume name: the tasks that mount a volume, the nodes that have its data, and its transfer. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import NamedTuple
+
+from swarmpy.manager.policy.volume_affinity import expand_source, implied_claims, is_orphaned
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import owner_name
+from swarmpy.model.node import Node
+from swarmpy.model.service import ServiceVersion
+from swarmpy.model.spec import Mount
+from swarmpy.model.states import MountType
+from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_transfer import VolumeTransfer
+
+
+class VolumeUser(NamedTuple):
+    """A task, in any state, that mounts a volume."""
+
+    task: Task
+    version: ServiceVersion
+
+    @property
+    def name(self) -> str:
+        return f"{self.version.name}.{self.task.place}"
+
+    @property
+    def slot(self) -> tuple[str, int]:
+        """The service and the slot, as in its claims."""
+        return owner_name(self.version.name).casefold(), self.task.slot
+
+
+def mounted_volumes(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
+    """Return the mounts of named volumes that a task would have on a node, read-only ones too, by volume name."""
+    mounts = (mount for mount in version.task.container.mounts if mount.type is MountType.VOLUME and mount.source)
+    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # of two mounts, the writable one counts
+    return {expand_source(mount.source, version, task, node): mount for mount in by_writability}
+
+
+def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUser]:
+    """Yield the stored tasks that mount any of the volumes, on whichever node."""
+    for version in view.all(SERVICE_VERSIONS):
+        if not any(mount.source in volumes or "{{" in mount.source for mount in version.task.container.mounts):
+            continue
+        for task in view.find(TASKS, "service_id", version.service_id):
+            if task.spec_version == version.number:
+                node = view.get(NODES, task.node_id) or Node(id=task.node_id)
+                if not mounted_volumes(version, task, node).keys().isdisjoint(volumes):
+                    yield VolumeUser(task, version)
+
+
+def claims_on(view: StoreView, volumes: Collection[str]) -> list[VolumeClaim]:
+    """Return all claims on the volumes, oldest first, including those of tasks that are not recorded yet."""
+    claims = {claim.id: claim for claim in view.all(VOLUME_CLAIMS) if claim.source in volumes}
+    for user in volume_users(view, volumes):
+        for claim in implied_claims(view, user.task):
+            if claim.source in volumes and (claim.id not in claims or claims[claim.id].used_at < claim.used_at):
+                claims[claim.id] = claim
+    return sorted(claims.values(), key=lambda claim: (claim.used_at, claim.id))
+
+
+def current_claims(view: StoreView, volumes: Collection[str]) -> list[VolumeClaim]:
+    """Return the claim on each slot's newest data in each of the volumes, oldest first."""
+    valid = [claim for claim in claims_on(view, volumes) if claim.has_data]
+    newest = {(claim.service, claim.slot, claim.source): claim for claim in valid}
+    return [claim for claim in valid if newest[claim.service, claim.slot, claim.source] is claim]
+
+
+def data_nodes(view: StoreView, volume: str) -> list[str]:
+    """Return the ids of the nodes with a volume's newest data. There are several if replicas have a copy each.
+
+    Removed services count only if no other has used the volume, and then only the last one.
+    """
+    claims = current_claims(view, (volume,))
+    in_use = [claim for claim in claims if not is_orphaned(view, claim)]
+    return sorted({claim.node_id for claim in in_use or claims[-1:]})
+
+
+def active_transfer(view: StoreView, volume: str) -> VolumeTransfer | None:
+    """Return the transfer of a volume that has not ended, if there is one."""
+    return next((one for one in view.all(VOLUME_TRANSFERS) if volume in one.volumes and not one.has_ended), None)
+
+
+def holding_transfers(view: StoreView) -> list[VolumeTransfer]:
+    return [transfer for transfer in view.all(VOLUME_TRANSFERS) if transfer.holds_tasks]
+
+
+def held_by(view: StoreView, transfers: Iterable[VolumeTransfer], task: Task) -> VolumeTransfer | None:
+    """Return the first of these transfers that has a volume which a pending task would mount."""
+    for transfer in transfers:
+        version = view.get(SERVICE_VERSIONS, task.service_version_id)
+        node = view.get(NODES, task.pinned_to or transfer.node_id) or Node(id=transfer.node_id)
+        if version is not None and not mounted_volumes(version, task, node).keys().isdisjoint(transfer.volumes):
+            return transfer
+    return None

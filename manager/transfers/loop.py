@@ -1,0 +1,247 @@
+"""The leader's `transfers` loop, which takes each stored transfer through the steps of `plan.py`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Final, TypeAlias, TypeVar
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.aio.cancellation import race
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.manager.transfers import plan
+from swarmpy.manager.transfers.claims import affected_users
+from swarmpy.manager.transfers.requests import is_away
+from swarmpy.manager.transfers.sources import NodeCalls, Source
+from swarmpy.model.task import sanitize_text
+from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.units import format_duration
+
+POLL_INTERVAL_S: Final = 0.2
+MAX_COPYING: Final = 4
+"""How many transfers fill their staging volumes at once."""
+MAX_ATTEMPTS: Final = 5
+RETRY_DELAY_S: Final = 2.0
+REPORT_TIMEOUT_S: Final = 30.0
+START_TIMEOUT_S: Final = 600.0
+
+_log: Final = structlog.get_logger()
+_T = TypeVar("_T")
+_Change: TypeAlias = Callable[[Transaction, VolumeTransfer], VolumeTransfer]
+"""Returns a transfer's next state, and makes the other writes that belong to it."""
+
+
+class _TransferError(Exception):
+    """Fails a transfer. The store's errors must not: they end the loop, and the next leader repeats the step."""
+
+
+class TransferRunner:
+    """Executes the stored transfers, each in a task of its own.
+
+    Args:
+        has_reported: returns whether the node with an id has reported the volume with a name to this leader.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        nodes: NodeCalls,
+        sources: Mapping[TransferKind, Source],
+        has_reported: Callable[[str, str], bool],
+    ) -> None:
+        self._store, self._clock, self._nodes, self._sources = store, clock, nodes, sources
+        self._has_reported = has_reported
+        self._copying = asyncio.Semaphore(MAX_COPYING)
+        self._started: set[str] = set()
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            await keep_watching("transfers", self._store, partial(self._follow, group), VOLUME_TRANSFERS)
+
+    async def _follow(self, group: asyncio.TaskGroup, watch: Watch) -> None:
+        while True:
+            unfinished = {one.id for one in self._store.view().all(VOLUME_TRANSFERS) if not one.has_ended}
+            for transfer_id in sorted(unfinished - self._started):
+                group.create_task(self._execute(transfer_id))
+            self._started = unfinished
+            await watch.next()
+
+    async def _execute(self, transfer_id: str) -> None:
+        steps = {
+            TransferStep.COPYING: self._copy,
+            TransferStep.STOPPING: self._stop,
+            TransferStep.SYNCING: self._sync,
+            TransferStep.SWAPPING: self._swap,
+            TransferStep.STARTING: self._start,
+            TransferStep.CLEANING: self._clean,
+        }
+        while (transfer := self._store.view().get(VOLUME_TRANSFERS, transfer_id)) and not transfer.has_ended:
+            _log.info("volume_transfer_step", volume=transfer.name, step=transfer.step.value, error=transfer.error)
+            try:
+                await race(self._raise_on_abort(transfer), steps[transfer.step](transfer))
+            except _TransferError as error:
+                await self._write(transfer, partial(_fail, str(error)))
+
+    async def _raise_on_abort(self, transfer: VolumeTransfer) -> None:
+        while True:
+            view = self._store.view()
+            if (stored := view.get(VOLUME_TRANSFERS, transfer.id)) and (reason := plan.abort_reason(view, stored)):
+                raise _TransferError(reason)
+            await self._clock.sleep(POLL_INTERVAL_S)
+
+    async def _copy(self, transfer: VolumeTransfer) -> None:
+        users = () if transfer.is_in_place else affected_users(self._store.view(), transfer)
+        versions = list(
+            {version.id: version for task, version in users if task.is_wanted and not task.iteration}.values()
+        )
+        prepare = partial(self._nodes.prepare, transfer, versions)
+        async with self._copying:
+            await self._require(prepare)
+            await self._require(partial(self._sources[transfer.kind].stage, transfer))
+        while True:
+            await self._wait(transfer, plan.stop_wait)
+            await self._require(prepare)  # the copy may have taken hours
+            if await self._write(transfer, plan.stop_tasks):
+                return
+
+    async def _stop(self, transfer: VolumeTransfer) -> None:
+        await self._wait(transfer, plan.sync_wait)
+        await self._write(transfer, partial(_enter, TransferStep.SYNCING))
+
+    async def _sync(self, transfer: VolumeTransfer) -> None:
+        await self._require(partial(self._sources[transfer.kind].finish, transfer))
+        await self._write(transfer, partial(_enter, TransferStep.SWAPPING))
+
+    async def _swap(self, transfer: VolumeTransfer) -> None:
+        while True:
+            try:
+                kept = await self._retry(partial(self._swap_once, transfer))
+                break
+            except SwarmError as error:
+                if not transfer.is_in_place or error.code is Code.NOT_FOUND:
+                    raise _TransferError(error.message) from error
+                await self._set_message(transfer, error.message)
+                await self._clock.sleep(RETRY_DELAY_S)
+        await self._write(transfer, partial(plan.commit, kept))
+
+    async def _swap_once(self, transfer: VolumeTransfer) -> Sequence[str]:
+        """Swap the volumes, and wait for the node to report them. An earlier report would void the new claims."""
+        kept = await self._nodes.swap(transfer)
+        deadline_s = self._clock.monotonic() + REPORT_TIMEOUT_S
+        while not all(self._has_reported(transfer.node_id, volume) for volume in transfer.volumes):
+            if self._clock.monotonic() >= deadline_s:
+                raise SwarmError(Code.UNAVAILABLE, f"node {transfer.node_name} has not reported its new volumes")
+            await self._clock.sleep(POLL_INTERVAL_S)
+        return kept
+
+    async def _start(self, transfer: VolumeTransfer) -> None:
+        if transfer.kind is TransferKind.MOVE:
+            # Under its old name, the outdated copy could still be mounted by mistake.
+            await self._try_on_node(transfer.old_node_id, partial(self._nodes.set_aside, transfer))
+        deadline_s = self._clock.monotonic() + START_TIMEOUT_S
+
+        def unready(view: StoreView, transfer: VolumeTransfer) -> str:
+            message = plan.start_wait(view, transfer, self._clock.now())
+            if message and self._clock.monotonic() >= deadline_s:
+                raise _TransferError(f"after {format_duration(START_TIMEOUT_S)}, it still {message}")
+            return message
+
+        await self._wait(transfer, unready)
+        await self._write(transfer, partial(_enter, TransferStep.CLEANING))
+
+    async def _clean(self, transfer: VolumeTransfer) -> None:
+        notes = []
+        if not transfer.is_committed:
+            await self._try_on_node(transfer.node_id, partial(self._sources[transfer.kind].discard, transfer))
+            for name in map(transfer.staging_name, transfer.volumes):
+                remove = partial(self._remove_if_present, transfer.node_id, name)
+                if await self._try_on_node(transfer.node_id, remove):
+                    notes.append(f"volume {name} may be left on node {transfer.node_name}, and can be removed")
+        elif transfer.kind is TransferKind.MOVE and transfer.error:
+            names = ", ".join(map(transfer.replaced_name, transfer.volumes))
+            notes.append(f"node {transfer.old_node_name} keeps the data from before the move, in volume {names}")
+        elif transfer.kind is TransferKind.MOVE:
+            for volume in transfer.volumes:
+                remove = partial(self._nodes.remove, transfer.old_node_id, transfer.replaced_name(volume))
+                if await self._try_on_node(transfer.old_node_id, remove):
+                    notes.append(f"an outdated copy of {volume} may be left on node {transfer.old_node_name}")
+        await self._write(transfer, partial(plan.end, "; ".join(notes)))
+
+    async def _remove_if_present(self, node_id: str, volume: str) -> None:
+        try:
+            await self._nodes.remove(node_id, volume)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+
+    async def _try_on_node(self, node_id: str, call: Callable[[], Awaitable[object]]) -> bool:
+        """Make a call on which the transfer does not depend, and return whether it has failed."""
+        if is_away(self._store.view(), node_id):
+            return True
+        try:
+            await self._retry(call)
+        except SwarmError as error:
+            _log.warning("volume_transfer_cleanup_failed", node=node_id, reason=error.message)
+            return True
+        return False
+
+    async def _require(self, call: Callable[[], Awaitable[None]]) -> None:
+        """Make a call without which the transfer fails."""
+        try:
+            await self._retry(call)
+        except SwarmError as error:
+            raise _TransferError(error.message) from error
+
+    async def _retry(self, call: Callable[[], Awaitable[_T]]) -> _T:
+        """Repeat a call while its node is unreachable, as it is for a few seconds when its worker restarts."""
+        for _ in range(MAX_ATTEMPTS - 1):
+            try:
+                return await call()
+            except SwarmError as error:
+                if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
+                    raise
+                _log.info("volume_transfer_call_failed", reason=error.message)
+            await self._clock.sleep(RETRY_DELAY_S)
+        return await call()
+
+    async def _wait(self, transfer: VolumeTransfer, obstacle: Callable[[StoreView, VolumeTransfer], str]) -> None:
+        """Wait until `obstacle` returns no message, and show each of its messages to users."""
+        while message := obstacle(self._store.view(), transfer):
+            await self._set_message(transfer, message)
+            await self._clock.sleep(POLL_INTERVAL_S)
+
+    async def _set_message(self, transfer: VolumeTransfer, message: str) -> None:
+        await self._write(transfer, lambda _, stored: replace(stored, message=sanitize_text(message)))
+
+    async def _write(self, transfer: VolumeTransfer, change: _Change) -> bool:
+        """Apply `change` if the transfer is still at its step and is not aborted. Return whether that step is over."""
+
+        def write(tx: Transaction) -> bool:
+            stored = tx.get(VOLUME_TRANSFERS, transfer.id)
+            if stored is None or stored.step is not transfer.step:
+                return True
+            reason = plan.abort_reason(tx, stored)
+            changed = plan.failed(stored, reason) if reason else change(tx, stored)
+            if changed != stored:
+                tx.update(VOLUME_TRANSFERS, replace(changed, updated_at=self._clock.now()))
+            return changed.step is not transfer.step
+
+        return await self._store.update(write)
+
+
+def _enter(step: TransferStep, _: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
+    return replace(transfer, step=step, message="")
+
+
+def _fail(error: str, _: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
+    return plan.failed(transfer, error)

@@ -1,0 +1,144 @@
+"""The steps of a volume transfer, each as the transaction that ends it. Pure.
+
+    step       what happens                                            the replicas' data is
+    copying    the source fills staging volumes; the tasks still run   the old copy
+    stopping   the tasks stop, and no new one is given a node          the old copy
+    syncing    the source adds what has changed meanwhile              the old copy
+    swapping   the node renames the volumes and their staging volumes  the old copy, until `commit`
+    starting   the tasks start on the node                             the new copy
+    cleaning   what is no longer needed is deleted
+
+A step is stored before it has any effect, and can be repeated, so every leader continues where the last one stopped.
+
+There are never two writers: no task runs from the end of `stopping` until `commit`, which moves the claims and ends the
+hold in one transaction. There is always a complete copy: nothing is deleted before `cleaning`. A failure before the
+commit skips to `cleaning`, and the tasks return to the old copy. The exception is a swap in place, which may have been
+half done and so only goes forward. After the commit nothing is undone, since the new tasks may have accepted writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.policy.volume_users import VolumeUser
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.transfers import claims
+from swarmpy.manager.transfers.requests import is_away, obstacle
+from swarmpy.model.members import has_members, member_names, missing_members
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import sanitize_text
+from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+
+MAX_SETTLE_S: Final = 10.0
+"""A new task counts once it has been ready for its service's monitor period, or for this long."""
+MAX_ENDED: Final = 50
+"""How many ended transfers are kept."""
+
+
+def abort_reason(view: StoreView, transfer: VolumeTransfer) -> str:
+    """Return why a transfer must give up its present step; empty if it continues."""
+    if transfer.step in (TransferStep.CLEANING, TransferStep.ENDED):
+        return ""
+    if transfer.is_canceled:
+        return "it was canceled"
+    if view.get(NODES, transfer.node_id) is None:
+        return f"node {transfer.node_name} was removed"
+    if transfer.is_committed or (transfer.step is TransferStep.SWAPPING and transfer.is_in_place):
+        return ""
+    if is_away(view, transfer.node_id):
+        return f"node {transfer.node_name} is down"
+    needs_source = transfer.kind is TransferKind.MOVE and transfer.step is not TransferStep.SWAPPING
+    return f"node {transfer.old_node_name} is down" if needs_source and is_away(view, transfer.old_node_id) else ""
+
+
+def failed(transfer: VolumeTransfer, error: str) -> VolumeTransfer:
+    return replace(transfer, step=TransferStep.CLEANING, error=sanitize_text(error), message="")
+
+
+def stop_wait(view: StoreView, transfer: VolumeTransfer) -> str:
+    """Return what a transfer waits for before it stops any task; empty if nothing."""
+    users = [user for user in claims.affected_users(view, transfer) if user.task.is_wanted]
+    for user in users:
+        service = view.get(SERVICES, user.task.service_id)
+        if service is None or is_away(view, user.task.node_id):
+            continue
+        if service.spec.mode.kind.is_job:
+            return f"waits for the job {service.name} to finish"
+        if transfer.kind is TransferKind.MOVE and user.task.is_endpoint and has_members(service.spec):
+            tasks = view.find(TASKS, "service_id", service.id)
+            missing = missing_members(service, tasks, lambda one: one.is_endpoint and not is_away(view, one.node_id))
+            if missing:
+                return (
+                    f"waits for {member_names(service.name, sorted(missing))} to be ready before it stops {user.name}"
+                )
+    return ""
+
+
+def stop_tasks(tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
+    """End `copying`: stop the tasks and hold their successors, unless something has changed since the request."""
+    if problem := obstacle(tx, transfer):
+        return failed(transfer, problem)
+    if message := stop_wait(tx, transfer):
+        return replace(transfer, message=message)
+    users = [user for user in claims.affected_users(tx, transfer) if user.task.is_wanted]
+    claims.pin(tx, transfer)
+    reason = f"stopped for the {transfer.kind} of volume {transfer.name}"
+    for task, _ in users:
+        if task.node_id:
+            tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
+    stopped = tuple(sorted({user.task.place_key for user in users if not user.task.iteration}))
+    return replace(transfer, step=TransferStep.STOPPING, message="", stopped=stopped)
+
+
+def sync_wait(view: StoreView, transfer: VolumeTransfer) -> str:
+    """Return the task that has yet to stop; empty if none. A node that is down cannot report that."""
+
+    def may_write(user: VolumeUser) -> bool:
+        return user.task.occupies_node and not is_away(view, user.task.node_id)
+
+    return next(
+        (f"waits for {one.name} to stop" for one in claims.affected_users(view, transfer) if may_write(one)), ""
+    )
+
+
+def commit(kept: Sequence[str], tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
+    """End `swapping`: send the replicas to the new copy."""
+    node = tx.get(NODES, transfer.node_id)
+    assert node is not None, "its removal aborts the transfer"
+    claims.repoint(tx, transfer.volumes, transfer.old_node_id, node)
+    return replace(transfer, step=TransferStep.STARTING, message="", is_committed=True, kept=tuple(kept))
+
+
+def start_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
+    """Return the stopped replica that is not ready again; empty if none."""
+    return next((f"waits for {name} to be ready" for name in _unready(view, transfer, now_s)), "")
+
+
+def _unready(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Iterator[str]:
+    for place_key in transfer.stopped:
+        tasks = view.find(TASKS, "place", place_key)
+        newest = max(tasks, key=lambda task: task.created_at, default=None)
+        service = None if newest is None else view.get(SERVICES, newest.service_id)
+        if newest is None or service is None or newest.desired_state is TaskState.REMOVE:
+            continue
+        settle_s = min(service.spec.update.monitor_s, MAX_SETTLE_S)
+        if not any(
+            task.is_endpoint
+            and (task.node_id == transfer.node_id or transfer.is_in_place)
+            and abs(now_s - task.ready_since) >= settle_s  # the node's clock may be ahead
+            for task in tasks
+        ):
+            yield f"{service.name}.{newest.place}"
+
+
+def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
+    """End `cleaning`, and forget the oldest transfer if there are too many."""
+    ended = [one for one in tx.all(VOLUME_TRANSFERS) if one.has_ended]
+    if len(ended) >= MAX_ENDED:
+        tx.delete(VOLUME_TRANSFERS, min(ended, key=lambda one: one.updated_at).id)
+    return replace(transfer, step=TransferStep.ENDED, message=sanitize_text(message))

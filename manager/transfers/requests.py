@@ -1,0 +1,187 @@
+"""The checks before a transfer is stored or canceled. They are repeated just before it stops any task. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.errors import precondition
+from swarmpy.manager.policy.data_moves import placement_obstacle, replica_data
+from swarmpy.manager.policy.volume_affinity import affinity_of, has_affinity, is_orphaned
+from swarmpy.manager.policy.volume_users import (
+    VolumeUser,
+    active_transfer,
+    claims_on,
+    current_claims,
+    data_nodes,
+    mounted_volumes,
+)
+from swarmpy.manager.store.limits import MAX_CHANGES
+from swarmpy.manager.store.tables import NODES, SERVICES, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.transfers.claims import affected_claims, affected_users
+from swarmpy.model import features
+from swarmpy.model.node import Node
+from swarmpy.model.states import Availability, NodeState, RestartCondition, enum_name
+from swarmpy.model.upgrade import version_key
+from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+
+_FIRST_RELEASE: Final = (0, 4)
+_MAX_ROWS: Final = MAX_CHANGES - 10
+"""How many claims and tasks one step may write. The rest of its transaction is for the transfer itself."""
+
+
+def create(tx: Transaction, transfer: VolumeTransfer, now_s: float) -> VolumeTransfer:
+    """Store a new transfer. Raises the errors of `check`."""
+    return tx.create(VOLUME_TRANSFERS, replace(check(tx, transfer), created_at=now_s, updated_at=now_s))
+
+
+def check(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer:
+    """Return a new transfer with the names of its nodes. Raises FAILED_PRECONDITION unless it can start."""
+    require_feature_level(get_cluster(view), "volume transfers", features.VOLUME_TRANSFERS)
+    for volume in transfer.volumes:
+        if other := active_transfer(view, volume):
+            raise precondition(
+                f"volume {volume} has another {other.kind} in progress: see `swarmpy volume transfers`, and wait for "
+                f"it or run `swarmpy volume cancel {volume}`"
+            )
+    named = with_node_names(view, transfer)
+    if problem := obstacle(view, named):
+        raise precondition(f"cannot {named.kind} volume {named.name} to node {named.node_name}: {problem}")
+    return named
+
+
+def cancel(tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
+    """Ask the loop to give up a transfer. Raises FAILED_PRECONDITION if that could leave a swap half done."""
+    if transfer.step is TransferStep.SWAPPING and transfer.is_in_place and not is_away(tx, transfer.node_id):
+        raise precondition(
+            f"volume {transfer.name} is being swapped on node {transfer.node_name}, which cannot be canceled: "
+            f"{transfer.message or 'wait a moment'}"
+        )
+    if transfer.step in (TransferStep.CLEANING, TransferStep.ENDED):
+        return transfer
+    return tx.update(VOLUME_TRANSFERS, replace(transfer, is_canceled=True))
+
+
+def obstacle(view: StoreView, transfer: VolumeTransfer) -> str:
+    """Return why a transfer cannot stop its tasks and start them on its node, with the fix; empty if it can."""
+    node = view.get(NODES, transfer.node_id)
+    if node is None:
+        return "the node was removed"
+    users = [user for user in affected_users(view, transfer) if user.task.is_wanted]
+    problems = (
+        _node_problems(view, transfer, node),
+        _data_problems(view, transfer, len(users)),
+        _placement_problems(view, transfer, node),
+        *(_user_problems(view, transfer, node, user) for user in users),
+    )
+    return next((problem for kind in problems for problem in kind), "")
+
+
+def volumes_used_with(view: StoreView, volume: str, node_id: str) -> tuple[str, ...]:
+    """Return a volume, and then all others on its node that must move with it because a replica writes to both."""
+    names = {claim.service for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)}
+    names |= {claim.service for claim in current_claims(view, (volume,))}
+    by_replica: dict[str, set[str]] = {}
+    for service in (service for name in names for service in view.find(SERVICES, "name", name)):
+        for data in replica_data(view, service.spec):
+            if data.claim.node_id == node_id and not data.claim.is_directory:
+                by_replica.setdefault(data.replica, set()).add(data.claim.source)
+    volumes = {volume}
+    while more := {one for group in by_replica.values() if group & volumes for one in group} - volumes:
+        volumes |= more
+    return (volume, *sorted(volumes - {volume}))
+
+
+def is_away(view: StoreView, node_id: str) -> bool:
+    node = view.get(NODES, node_id)
+    return node is None or node.state is NodeState.DOWN
+
+
+def with_node_names(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer:
+    new, old = node_name(view, transfer.node_id), node_name(view, transfer.old_node_id)
+    return replace(transfer, node_name=new, old_node_name=old)
+
+
+def node_name(view: StoreView, node_id: str) -> str:
+    """Return a node's name. Of a removed node, only its claims still have it."""
+    if (node := view.get(NODES, node_id)) is not None:
+        return node.name
+    return next((claim.node_name for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)), node_id)
+
+
+def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Iterator[str]:
+    nodes = [node]
+    if transfer.kind is TransferKind.MOVE:
+        source = view.get(NODES, transfer.old_node_id)
+        if source is None or source.state is NodeState.DOWN:
+            yield f"node {transfer.old_node_name}, which has the data, is down or removed: bring it back, or restore"
+        elif source.id == node.id:
+            yield "the data is there already"
+        else:
+            nodes.append(source)
+    if node.state is NodeState.DOWN:
+        yield "the node is down"
+    if node.spec.availability is not Availability.ACTIVE:
+        yield f"its availability is {enum_name(node.spec.availability)}: set it to active"
+    for one in nodes:
+        if one.reboot is not None:
+            yield f"node {one.name} is queued for a reboot: wait for that, or run `swarmpy node reboot --cancel`"
+        if () < version_key(one.description.engine_version) < _FIRST_RELEASE:
+            yield f"node {one.name} runs release {one.description.engine_version}: upgrade it"
+
+
+def _data_problems(view: StoreView, transfer: VolumeTransfer, task_count: int) -> Iterator[str]:
+    expected = transfer.old_node_name or transfer.node_name
+    for volume in transfer.volumes:
+        nodes = data_nodes(view, volume)
+        if nodes and (transfer.old_node_id or transfer.node_id) not in nodes:
+            yield f"the newest data of {volume} is on node {node_name(view, nodes[0])}, not on {expected}"
+    for claim in () if transfer.is_in_place else affected_claims(view, transfer):
+        if claim.node_id == transfer.node_id and not is_orphaned(view, claim):
+            yield f"{claim.service}.{claim.slot} has its own data in {claim.location}: choose another node"
+    claims = claims_on(view, transfer.volumes)
+    for claim in claims if transfer.kind is TransferKind.MOVE else ():
+        if claim.node_id == transfer.node_id and claim.is_left_behind and not is_orphaned(view, claim):
+            yield (
+                f"{claim.service}.{claim.slot} has left earlier data there, which the move would replace: if you no "
+                f"longer need it, run `swarmpy service acknowledge {claim.service}`"
+            )
+    if 2 * len(claims) + task_count + len(transfer.volumes) > _MAX_ROWS:
+        yield "too many replicas share it: give each service a volume of its own"
+
+
+def _placement_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Iterator[str]:
+    """Yield the services, running or not, that could not follow their data to another node."""
+    claims = () if transfer.is_in_place else affected_claims(view, transfer)
+    for name in sorted({claim.service for claim in claims}):
+        replicas = len({claim.slot for claim in claims if claim.service == name})
+        for service in view.find(SERVICES, "name", name):
+            is_one_off = service.spec.mode.kind.is_job and not service.spec.mode.schedule
+            if not is_one_off and (problem := placement_obstacle(service.spec.task, node, replicas)):
+                yield f"{service.name} cannot run there ({problem}): choose another node, or update the service first"
+
+
+def _user_problems(view: StoreView, transfer: VolumeTransfer, node: Node, user: VolumeUser) -> Iterator[str]:
+    task, version = user
+    service = view.get(SERVICES, task.service_id)
+    if service is None or service.spec.mode.kind.is_job or not task.node_id:
+        return  # the transfer waits for jobs to finish
+    if service.spec.restart.condition is RestartCondition.NONE:
+        yield f"the restart condition of {service.name} would not let it start again: change it, or scale it to 0"
+    if transfer.is_in_place or task.node_id != transfer.old_node_id:
+        return
+    if not task.slot or not has_affinity(version):
+        reason = "is global" if not task.slot else "mounts it read-only or has volume affinity none"
+        yield f"{service.name} {reason}, so it would not follow the data: change that, or stop the service first"
+    mounts = mounted_volumes(version, task, view.get(NODES, task.node_id) or node)
+    for volume in sorted(mounts.keys() & transfer.volumes):
+        if mounts[volume].read_only or volume not in mounted_volumes(version, task, node):
+            yield f"{user.name} would not follow {volume}, which it mounts read-only or names after its node"
+    affinity = affinity_of(view, task)
+    for claim in affinity.left_behind(node.id) if transfer.kind is TransferKind.MOVE else ():
+        if claim.source not in transfer.volumes and claim.node_id == transfer.old_node_id:
+            yield f"{user.name} also has data in {claim.location}, which cannot be moved: put that data in a volume"

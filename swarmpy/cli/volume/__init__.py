@@ -1,0 +1,1 @@
+"""`swarmpy volume`: the volumes of one node, and transfers of their data."""

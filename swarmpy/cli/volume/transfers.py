@@ -1,0 +1,185 @@
+"""`swarmpy volume move`, `export`, `import`, `transfers` and `cancel`: the commands for a volume's data."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from swarmpy import units
+from swarmpy.cli.batch import confirm
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.output.archive import STDIN_ARGUMENT, open_archive, write_archive
+from swarmpy.cli.output.formats import list_options, show_list
+from swarmpy.cli.session import Session
+from swarmpy.errors import precondition
+from swarmpy.model.volume_transfer import TransferKind, TransferPlan, VolumeTransfer
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+COLUMNS: Final = {
+    "VOLUME": "Name",
+    "KIND": "Kind",
+    "FROM": "From",
+    "TO": "To",
+    "STATUS": "Status",
+    "STARTED": "Started",
+    "MESSAGE": "Message",
+}
+_detach_option: Final = click.option(
+    "-d", "--detach", is_flag=True, help="Exit immediately instead of following the progress."
+)
+_node_option: Final = click.option(
+    "--node", default="", metavar="NODE", help="The volume's node (default: the one with its newest data)."
+)
+
+
+@click.command()
+@_detach_option
+@click.option("--from", "from_node", default="", metavar="NODE", help="Source (default: where the newest data is).")
+@click.option("--to", "to_node", required=True, metavar="NODE", help="Destination node.")
+@click.argument("name", metavar="VOLUME")
+@click.pass_obj
+def move(session: Session, name: str, detach: bool, from_node: str, to_node: str) -> None:
+    """Move a volume, and the replicas that use it, to another node.
+
+    The data is copied while they run. They are then stopped until the latest changes have been copied too. Their other
+    volumes move as well. The managers run the move, so it continues if this command is interrupted.
+    """
+
+    async def work(client: Client) -> None:
+        session.echo(describe_plan(await client.transfers.plan_move(name, to_node=to_node, from_node=from_node)))
+        transfer = await client.transfers.move(name, to_node=to_node, from_node=from_node)
+        if not detach:
+            await follow(session, client, transfer)
+
+    session.run(work)
+
+
+@click.command()
+@_node_option
+@click.option("-o", "--output", default="", metavar="FILE", help="Write to a file instead of standard output.")
+@click.argument("name", metavar="VOLUME")
+@click.pass_obj
+def export(session: Session, name: str, node: str, output: str) -> None:
+    """Write a volume's files to a tar archive.
+
+    Its tasks keep running. For a consistent archive of a database, stop the service first, or use a backup.
+    """
+    write_archive(session, output, lambda client: client.transfers.export(name, node=node))
+
+
+@click.command("import")
+@_detach_option
+@_node_option
+@click.option("-y", "--yes", is_flag=True, help="Do not prompt before stopping replicas.")
+@click.argument("name", metavar="VOLUME")
+@click.argument("file", metavar="[FILE|-]", default=STDIN_ARGUMENT)
+@click.pass_obj
+def import_(session: Session, name: str, file: str, detach: bool, node: str, yes: bool) -> int:
+    """Create a volume from a tar archive, which may be compressed, or replace its files.
+
+    Replicas that use the volume are stopped once the archive is unpacked, and start again on its files. The previous
+    data is kept under another name.
+    """
+    with open_archive(file) as archive:
+        plan = session.run(lambda client: client.transfers.plan_import(name, node=node))
+        if yes or not plan.replicas:
+            session.echo(describe_plan(plan))
+        elif file == STDIN_ARGUMENT:
+            raise usage_error(f"the import would replace the data of {', '.join(plan.replicas)}: pass --yes to confirm")
+        elif not confirm(session, describe_plan(plan)):
+            return 1
+
+        async def work(client: Client) -> None:
+            from swarmpy.client.images import pieces_of
+
+            chunks = pieces_of(archive, "standard input" if file == STDIN_ARGUMENT else file)
+            transfer = await client.transfers.import_(name, chunks, node=plan.transfer.node_id)
+            if not detach:
+                await follow(session, client, transfer)
+
+        session.run(work)
+    return 0
+
+
+@click.command()
+@list_options
+@click.pass_obj
+def transfers(session: Session, format_: str, quiet: bool) -> None:
+    """List recent moves, imports and restores of volumes."""
+    rows = [_row(one, time.time()) for one in session.run(lambda client: client.transfers.list())]
+    show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
+
+
+@click.command()
+@click.argument("name", metavar="VOLUME")
+@click.pass_obj
+def cancel(session: Session, name: str) -> None:
+    """Cancel a volume's move, import or restore.
+
+    The replicas return to their previous data, unless they have been given the new data already.
+    """
+
+    async def work(client: Client) -> VolumeTransfer:
+        return await client.transfers.wait((await client.transfers.cancel(name)).id)
+
+    ended = session.run(work)
+    session.echo(f"The {ended.kind} of volume {ended.name} has ended. {_data_location(ended)}")
+    _print_leftovers(session, ended)
+
+
+def describe_plan(plan: TransferPlan) -> str:
+    """Return one line about what a transfer does, and which replicas it stops."""
+    transfer = plan.transfer
+    origin = "" if transfer.is_in_place else f" from node {transfer.old_node_name}"
+    stops = f"stops {', '.join(plan.replicas)} briefly" if plan.replicas else "stops no task"
+    if transfer.kind is TransferKind.MOVE:
+        return f"Moving volume {transfer.name}{origin} to node {transfer.node_name}, which {stops}."
+    return f"The {transfer.kind} replaces the data of volume {transfer.name} on node {transfer.node_name}, and {stops}."
+
+
+async def follow(session: Session, client: Client, transfer: VolumeTransfer) -> None:
+    """Print a transfer's steps until it has ended. Raises FAILED_PRECONDITION if it has failed."""
+    shown = ""
+
+    def show(latest: VolumeTransfer) -> None:
+        nonlocal shown
+        text = ": ".join(filter(None, (latest.name, latest.step, latest.message)))
+        if text != shown and not latest.has_ended:
+            session.echo(text)
+        shown = text
+
+    ended = await client.transfers.wait(transfer.id, show)
+    _print_leftovers(session, ended)
+    if ended.error:
+        raise precondition(f"the {ended.kind} of volume {ended.name} failed: {ended.error}. {_data_location(ended)}")
+    session.echo(f"{ended.name}: completed on node {ended.node_name}")
+
+
+def _data_location(transfer: VolumeTransfer) -> str:
+    if transfer.is_committed:
+        return f"Its replicas use the new data on node {transfer.node_name}."
+    return "Its replicas keep their previous data."
+
+
+def _print_leftovers(session: Session, transfer: VolumeTransfer) -> None:
+    for name in transfer.kept:
+        session.echo(f"The previous data is kept; to delete it: swarmpy volume rm --node {transfer.node_name} {name}")
+    if transfer.message:
+        session.warn(f"Warning: {transfer.message}")
+
+
+def _row(transfer: VolumeTransfer, now_s: float) -> dict[str, Any]:
+    return {
+        "ID": transfer.id,
+        "Name": transfer.name,
+        "Kind": transfer.kind.value,
+        "From": transfer.old_node_name,
+        "To": transfer.node_name,
+        "Status": transfer.status_text,
+        "Started": f"{units.human_duration(now_s - transfer.created_at)} ago",
+        "Message": transfer.details,
+    }

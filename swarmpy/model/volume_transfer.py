@@ -1,0 +1,124 @@
+"""Volume transfers, which give volumes new data on one node. `manager/transfers/plan.py` explains the steps."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from typing import Final
+
+from swarmpy.ids import short_id
+from swarmpy.model.base import Model
+
+TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
+"""The id of the transfer that filled a volume. By this label, a node recognizes a swap that it has already made."""
+
+_MAX_PREFIX_LENGTH: Final = 230
+"""Leaves space for a suffix within the 255 characters of a volume's name."""
+
+
+class TransferKind(enum.StrEnum):
+    """Where the new data comes from: another node, a user's archive, or a backup."""
+
+    MOVE = "move"
+    IMPORT = "import"
+    RESTORE = "restore"
+
+
+class TransferStep(enum.StrEnum):
+    COPYING = "copying"
+    STOPPING = "stopping"
+    SYNCING = "syncing"
+    SWAPPING = "swapping"
+    STARTING = "starting"
+    CLEANING = "cleaning"
+    ENDED = "ended"
+
+
+class VolumeTransfer(Model, frozen=True):
+    """A stored transfer. The API creates it and sets `is_canceled`; the leader's `transfers` loop writes the rest.
+
+    Attributes:
+        volumes: the names of the volumes, which are all replaced during one stop.
+        node_id: the node that gets the data.
+        old_node_id: the node on which the replicas have their data so far; empty if no replica has used the volumes.
+        message: what the step waits for; at the end, what was left on the nodes.
+        error: why the transfer has failed; empty if it has not.
+        is_committed: the replicas use the new data. After that, an error only means that they did not become ready.
+        stopped: the slots whose tasks were stopped, as `Task.place_key`.
+        kept: the volumes on the node that have the data which the transfer has replaced there.
+    """
+
+    id: str = ""
+    version: int = 0
+    kind: TransferKind = TransferKind.MOVE
+    volumes: tuple[str, ...] = ()
+    node_id: str = ""
+    node_name: str = ""
+    old_node_id: str = ""
+    old_node_name: str = ""
+    step: TransferStep = TransferStep.COPYING
+    message: str = ""
+    error: str = ""
+    is_canceled: bool = False
+    is_committed: bool = False
+    stopped: tuple[str, ...] = ()
+    kept: tuple[str, ...] = ()
+    created_at: float = 0.0
+    updated_at: float = 0.0
+
+    @property
+    def name(self) -> str:
+        return ", ".join(self.volumes)
+
+    @property
+    def has_ended(self) -> bool:
+        return self.step is TransferStep.ENDED
+
+    @property
+    def holds_tasks(self) -> bool:
+        """Whether no task that mounts one of the volumes may be assigned to a node."""
+        return self.step in (TransferStep.STOPPING, TransferStep.SYNCING, TransferStep.SWAPPING)
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether the swap replaces the very copy that the replicas would return to."""
+        return self.old_node_id in ("", self.node_id)
+
+    @property
+    def status_text(self) -> str:
+        if not self.has_ended:
+            return self.step.value
+        return "completed" if not self.error else "canceled" if self.is_canceled else "failed"
+
+    @property
+    def details(self) -> str:
+        """The error and the message, for lists."""
+        return "; ".join(filter(None, (self.error, self.message)))
+
+    def staging_name(self, volume: str) -> str:
+        return staging_name(volume, self.id)
+
+    def replaced_name(self, volume: str) -> str:
+        return replaced_name(volume, self.id)
+
+
+class TransferPlan(Model, frozen=True):
+    """A transfer that has not been stored, and the replicas that it would stop, such as `db.1`."""
+
+    transfer: VolumeTransfer
+    replicas: tuple[str, ...] = ()
+
+
+def staging_name(volume: str, transfer_id: str) -> str:
+    """Return the name of the volume in which a transfer collects the new data of `volume`."""
+    return f"{volume[:_MAX_PREFIX_LENGTH]}.incoming-{short_id(transfer_id)}"
+
+
+def replaced_name(volume: str, transfer_id: str) -> str:
+    """Return the name under which a transfer keeps the previous data of `volume`."""
+    return f"{volume[:_MAX_PREFIX_LENGTH]}.replaced-{short_id(transfer_id)}"
+
+
+def staging_labels(labels: Mapping[str, str], transfer_id: str) -> dict[str, str]:
+    """Return the labels of a staging volume, given those that the volume is to have."""
+    return {**labels, TRANSFER_LABEL: transfer_id}

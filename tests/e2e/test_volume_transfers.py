@@ -1,0 +1,156 @@
+"""Volumes that move between real nodes, with rsync through the tunnels, while a container writes to them."""
+
+from __future__ import annotations
+
+import gzip
+import os
+import stat
+from pathlib import Path
+
+import pytest
+
+from swarmpy.model.volume_transfer import TransferStep, VolumeTransfer
+from tests.support.overlay_swarm import IMAGE, OverlaySwarm
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers", "ip", "nft", "rsync")]
+
+VOLUME = "shop_rows"
+WRITER = (
+    "trap 'exit 0' TERM; touch /d/rows; n=$$(wc -l < /d/rows); "
+    "while :; do n=$$((n+1)); echo $$n >> /d/rows; echo $$n >> /acknowledged/rows; sleep 0.02; done"
+)
+STACK = """
+services:
+  db:
+    image: {image}
+    command: [sh, -c, "{writer}"]
+    volumes: ["rows:/d", "{acknowledged}:/acknowledged"]
+    deploy: {{placement: {{constraints: [node.role==worker]}}, update_config: {{monitor: 1ms}}}}
+volumes: {{rows: {{}}}}
+"""
+
+
+def data_dir(node, volume=VOLUME) -> Path:
+    return node.state_dir / "volumes" / volume / "_data"
+
+
+def add_special_files(data: Path) -> None:
+    files = data / "files"
+    files.mkdir()
+    (files / "program").write_text("text")
+    os.chown(files / "program", 70, 71)
+    (files / "program").chmod(0o4750)
+    os.setxattr(files / "program", "trusted.checksum", b"1")
+    (files / "same").hardlink_to(files / "program")
+    (files / "outside").symlink_to("/etc")
+    os.mkfifo(files / "pipe")
+    with (files / "sparse").open("wb") as sparse:
+        sparse.seek(32 * 1024 * 1024)
+        sparse.write(b"end")
+    os.chown(data, 70, 70)
+    data.chmod(0o700)
+
+
+def describe(data: Path) -> dict[str, object]:
+    """Return all that must survive of the volume's root and of its special files."""
+    found = {}
+    for path in (data, *(data / "files").iterdir()):
+        info = path.lstat()
+        attributes = {name: os.getxattr(path, name) for name in os.listxattr(path, follow_symlinks=False)}
+        content = (info.st_size, info.st_nlink, info.st_blocks < 1000) if stat.S_ISREG(info.st_mode) else None
+        found[path.name] = (info.st_mode, info.st_uid, info.st_gid, attributes, content)
+    return found
+
+
+async def deploy(swarm, tmp_path: Path):
+    """Deploy the writer, and return its node and the other worker."""
+    (stack := tmp_path / "stack.yml").write_text(STACK.format(image=IMAGE, writer=WRITER, acknowledged=tmp_path))
+    await swarm.manager.cli("stack", "deploy", "--resolve-image", "never", "-c", str(stack), "shop")
+    home = await current_node(swarm)
+    await swarm.until((tmp_path / "rows").exists, what="the task writes")
+    return home, next(node for node in swarm.workers if node is not home)
+
+
+async def current_node(swarm):
+    (task,) = await swarm.running("shop_db", 1)
+    return swarm.node_of(task, await swarm.client.nodes.list())
+
+
+async def volume_names(swarm, node) -> list[str]:
+    return [volume.name for volume in await swarm.client.on_node(node.name).volumes.list()]
+
+
+async def stop_and_check_rows(swarm, node, tmp_path: Path) -> None:
+    await swarm.manager.cli("service", "scale", "shop_db=0")
+    rows = (data_dir(node) / "rows").read_text().split()
+    assert rows == [str(number) for number in range(1, len(rows) + 1)]
+    acknowledged = (tmp_path / "rows").read_text().split()
+    assert len(set(acknowledged)) == len(acknowledged) and set(acknowledged) <= set(rows)
+
+
+async def test_a_volume_is_moved_exported_and_imported_intact(tmp_path):
+    async with OverlaySwarm(3) as swarm:
+        cli = swarm.manager.cli
+        home, other = await deploy(swarm, tmp_path)
+        add_special_files(data_dir(home))
+        expected = describe(data_dir(home))
+
+        await cli("user", "create", "auditor")  # starts the audit log
+        refused = await cli("volume", "move", VOLUME, "--to", swarm.manager.name, check=False)
+        assert "shop_db cannot run there" in refused.err
+        moved = await cli("volume", "move", VOLUME, "--to", other.name)
+        assert f"from node {home.name} to node {other.name}, which stops shop_db.1 briefly" in moved.out
+        assert await current_node(swarm) is other
+        assert describe(data_dir(other)) == expected
+        assert (await volume_names(swarm, home), await volume_names(swarm, other)) == ([], [VOLUME])
+        assert "move: completed" in (await cli("events", "--since", "1", "--until", "0s")).out
+        await stop_and_check_rows(swarm, other, tmp_path)
+
+        await cli("volume", "export", VOLUME, "-o", str(archive := tmp_path / "rows.tar"))
+        packed = gzip.compress(archive.read_bytes())
+        corrupt = await cli("volume", "import", "copy", "--node", home.name, stdin=packed[:-8] + bytes(8), check=False)
+        assert corrupt.status == 1 and "the archive" in corrupt.err
+        await cli("volume", "import", "copy", "--node", home.name, stdin=packed)
+        assert describe(data_dir(home, "copy")) == expected
+
+        await cli("service", "scale", "shop_db=1")
+        (data_dir(other) / "files" / "same").unlink()
+        assert "The previous data is kept" in (await cli("volume", "import", "-y", VOLUME, str(archive))).out
+        assert await current_node(swarm) is other
+        assert describe(data_dir(other)) == expected
+
+        audit = (await cli("audit")).out
+        assert all(call in audit for call in ("MoveVolume", "ImportVolume", "VolumeData.Export"))
+        await check_that_a_hidden_change_is_copied(swarm, home, other, "copy")
+
+
+async def check_that_a_hidden_change_is_copied(swarm, source, target, volume: str) -> None:
+    """Between two passes, change a file but neither its size nor its modification time."""
+    sender, receiver = (swarm.client.on_node(node.name).volume_data for node in (source, target))
+    transfer, path = VolumeTransfer(id="passes"), data_dir(source, volume) / "files" / "program"
+    checkpoint = await sender.copy_to(receiver, transfer, volume, 0.0, is_final=False)
+    before = path.stat()
+    path.write_text("TEXT")
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    await sender.copy_to(receiver, transfer, volume, checkpoint, is_final=True)
+    assert (data_dir(target, transfer.staging_name(volume)) / "files" / "same").read_text() == "TEXT"
+
+
+async def test_a_move_survives_killed_processes(tmp_path):
+    async with OverlaySwarm(3) as swarm:
+        home, other = await deploy(swarm, tmp_path)
+        (data_dir(home) / "large").write_bytes(content := os.urandom(20 * 1024 * 1024))
+        transfers = swarm.client.transfers
+        transfer = await transfers.move(VOLUME, to_node=other.name)
+        await swarm.until(data_dir(other, transfer.staging_name(VOLUME)).exists, what="the copy has begun")
+        other.kill("worker")
+
+        async def has_stopped_the_task():
+            return (await transfers.list())[0].step is not TransferStep.COPYING
+
+        await swarm.until(has_stopped_the_task, what="the first copy is complete")
+        swarm.manager.kill("manager")
+        assert not (await transfers.wait(transfer.id)).error
+        assert await current_node(swarm) is other
+        assert (data_dir(other) / "large").read_bytes() == content
+        await stop_and_check_rows(swarm, other, tmp_path)

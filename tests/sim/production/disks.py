@@ -1,0 +1,118 @@
+"""The contents of the simulated nodes' volumes, and the calls that a volume transfer makes on them."""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, not_found, precondition
+from swarmpy.model.service import ServiceVersion
+from swarmpy.model.states import TaskState
+from swarmpy.model.volume_transfer import VolumeTransfer
+from tests.sim.production.worker import Worker
+
+CALL_S = 1.0
+
+
+class Disks:
+    """Implements `NodeCalls`. A volume holds the numbers of the writes that tasks have made to it.
+
+    Attributes:
+        writes: by volume name, every write on any node.
+        faults: by call, a function that runs once, after the call has had its effect and before it responds.
+        refusals: by call, the error that it raises instead of having an effect.
+    """
+
+    def __init__(self, workers: Mapping[str, Worker], clock: Clock) -> None:
+        self._workers, self._clock, self._numbers = workers, clock, itertools.count(1)
+        self.contents: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+        self.writes: defaultdict[str, list[int]] = defaultdict(list)
+        self.faults: dict[str, Callable[[], Awaitable[None]]] = {}
+        self.refusals: dict[str, SwarmError] = {}
+        self._swapped: set[str] = set()
+
+    def tick(self) -> None:
+        """Let every running task write to each of its volumes."""
+        for node in self._workers:
+            for volume in self._in_use(node):
+                self.writes[volume].append(next(self._numbers))
+                self.contents[node, volume].append(self.writes[volume][-1])
+
+    def put(self, node: str, volume: str, data: Sequence[int]) -> None:
+        self.contents[node, volume] = list(data)
+        self._workers[node].volumes.add(volume)
+        self._workers[node].report_volumes()
+
+    async def prepare(self, transfer: VolumeTransfer, versions: Sequence[ServiceVersion]) -> None:
+        await self._call("prepare", lambda: None, transfer.node_id)
+
+    async def copy(self, transfer: VolumeTransfer, volume: str, changed_since: float, *, is_final: bool) -> float:
+        def effect() -> None:
+            if is_final:
+                self._check_unused(transfer.old_node_id, volume)
+            self.put(transfer.node_id, transfer.staging_name(volume), self.contents[transfer.old_node_id, volume])
+
+        await self._call("final copy" if is_final else "copy", effect, transfer.old_node_id, transfer.node_id)
+        return self._clock.now()
+
+    async def swap(self, transfer: VolumeTransfer) -> Sequence[str]:
+        node, present = transfer.node_id, self._workers[transfer.node_id].volumes
+
+        def effect() -> None:
+            for volume in () if transfer.id in self._swapped else transfer.volumes:
+                if transfer.staging_name(volume) not in present:
+                    raise not_found("the staging volume has been removed")
+                self._check_unused(node, volume)
+                self._rename(node, volume, transfer.replaced_name(volume))
+                self._rename(node, transfer.staging_name(volume), volume)
+            self._swapped.add(transfer.id)
+
+        await self._call("swap", effect, node)
+        return [name for name in map(transfer.replaced_name, transfer.volumes) if name in present]
+
+    async def set_aside(self, transfer: VolumeTransfer) -> None:
+        def effect() -> None:
+            for volume in transfer.volumes:
+                self._check_unused(transfer.old_node_id, volume)
+                self._rename(transfer.old_node_id, volume, transfer.replaced_name(volume))
+
+        await self._call("set aside", effect, transfer.old_node_id)
+
+    async def remove(self, node_id: str, volume: str) -> None:
+        def effect() -> None:
+            if volume not in self._workers[node_id].volumes:
+                raise not_found(f"there is no volume {volume}")
+            self._workers[node_id].volumes.remove(volume)
+            self._workers[node_id].report_volumes()
+            del self.contents[node_id, volume]
+
+        await self._call("remove", effect, node_id)
+
+    async def _call(self, name: str, effect: Callable[[], None], *nodes: str) -> None:
+        await self._clock.sleep(CALL_S)
+        self._check_reachable(nodes)
+        if name in self.refusals:
+            raise self.refusals[name]
+        effect()
+        if fault := self.faults.pop(name, None):
+            await fault()
+        self._check_reachable(nodes)
+
+    def _check_reachable(self, nodes: Sequence[str]) -> None:
+        if not all(self._workers[node].is_reachable for node in nodes):
+            raise SwarmError(Code.UNAVAILABLE, "the node is not connected")
+
+    def _check_unused(self, node: str, volume: str) -> None:
+        if volume in self._in_use(node):
+            raise precondition(f"volume {volume} is in use")
+
+    def _rename(self, node: str, old: str, new: str) -> None:
+        if old in self._workers[node].volumes:
+            self._workers[node].volumes.remove(old)
+            self.put(node, new, self.contents.pop((node, old), []))
+
+    def _in_use(self, node: str) -> list[str]:
+        running = (one for one in self._workers[node].processes.values() if one.status.state is TaskState.RUNNING)
+        return [volume for process in running for volume in process.volumes]

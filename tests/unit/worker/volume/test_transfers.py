@@ -1,0 +1,168 @@
+"""A node's part in volume transfers, on real directories: the swap, its guards, export and import."""
+
+from __future__ import annotations
+
+import io
+import os
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.volume_transfer import replaced_name, staging_name
+from swarmpy.worker.volume import directory_lock
+from swarmpy.worker.volume.directory_lock import exclusive_directory
+from tests.support.volume_node import VolumeNode
+
+ID = "t1"
+STAGED, REPLACED = staging_name("db", ID), replaced_name("db", ID)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> VolumeNode:
+    node = VolumeNode(tmp_path / "state")
+    node.volumes.ensure("db", labels={STACK_LABEL: "shop"})
+    (node.volumes.data_dir("db") / "rows").write_text("old")
+    return node
+
+
+async def stage(node: VolumeNode, name: str = "db", labels=None) -> None:
+    async with node.transfers.open_staging(ID, name, labels or {}):
+        (node.volumes.data_dir(staging_name(name, ID)) / "rows").write_text("new")
+
+
+def rows(node: VolumeNode) -> dict[str, str]:
+    return {one.name: (node.volumes.data_dir(one.name) / "rows").read_text() for one in node.volumes.list()}
+
+
+def archive(*entries: tuple[str, str]) -> bytes:
+    """Return a tar archive of files; a content that starts with `->` makes a symbolic link."""
+    out = io.BytesIO()
+    with tarfile.open(fileobj=out, mode="w") as tar:
+        for name, content in entries:
+            info = tarfile.TarInfo(name)
+            info.uid, info.gid = os.getuid(), os.getgid()
+            if content.startswith("->"):
+                info.type, info.linkname, content = tarfile.SYMTYPE, content[2:], ""
+            info.size = len(content)
+            tar.addfile(info, io.BytesIO(content.encode()))
+    return out.getvalue()
+
+
+async def chunks(data: bytes):
+    for start in range(0, len(data), 700):
+        yield data[start : start + 700]
+
+
+async def test_a_swap_keeps_the_old_data_and_can_be_repeated(node: VolumeNode) -> None:
+    await stage(node)
+    for _ in range(2):
+        assert await node.transfers.swap(ID, ["db"]) == [REPLACED]
+        assert rows(node) == {"db": "new", REPLACED: "old"}
+
+
+async def test_a_swap_is_completed_after_a_crash_between_its_renames(node: VolumeNode) -> None:
+    await stage(node)
+    node.volumes.rename("db", REPLACED)
+    assert await VolumeNode(node.volumes.state_dir).transfers.swap(ID, ["db"]) == [REPLACED]
+    assert rows(node) == {"db": "new", REPLACED: "old"}
+
+
+def test_a_failed_rename_puts_the_volume_back(node: VolumeNode) -> None:
+    with pytest.raises(SwarmError, match="cannot rename"):
+        node.volumes.swap("db", "missing", REPLACED)
+    assert rows(node) == {"db": "old"}
+
+
+async def test_no_volume_is_swapped_unless_all_are_staged(node: VolumeNode) -> None:
+    await stage(node)
+    with pytest.raises(SwarmError) as raised:
+        await node.transfers.swap(ID, ["db", "wal"])
+    assert (raised.value.code, rows(node)) == (Code.NOT_FOUND, {"db": "old", STAGED: "new"})
+
+
+async def test_only_a_running_container_prevents_a_swap(node: VolumeNode) -> None:
+    await stage(node)
+    node.add_user("task", "db", is_running=True)
+    with pytest.raises(SwarmError, match="in use by container task"):
+        await node.transfers.swap(ID, ["db"])
+    node.running.clear()
+    await node.transfers.swap(ID, ["db"])
+    assert rows(node)["db"] == "new"
+
+
+async def test_a_swap_does_not_overtake_a_writer_of_the_staging_volume(node: VolumeNode, monkeypatch) -> None:
+    monkeypatch.setattr(directory_lock, "WAIT_S", 0.05)
+    await stage(node)
+    async with exclusive_directory(node.volumes.data_dir(STAGED)):
+        with pytest.raises(SwarmError, match="still writing"):
+            await node.transfers.swap(ID, ["db"])
+    assert rows(node)["db"] == "old"
+
+
+async def test_a_standalone_container_keeps_its_volume_from_being_set_aside(node: VolumeNode) -> None:
+    node.add_user("mine", "db", is_standalone=True)
+    with pytest.raises(SwarmError, match="in use by container mine"):
+        await node.transfers.set_aside(ID, "db")
+    node.tasks.clear()
+    for _ in range(2):
+        await node.transfers.set_aside(ID, "db")
+    assert rows(node) == {REPLACED: "old"}
+
+
+async def test_what_cannot_be_replaced_is_refused_before_any_copy(node: VolumeNode) -> None:
+    node.volumes.ensure("nfs", options={"type": "nfs", "device": ":/export"})
+    with pytest.raises(SwarmError, match="has its data on :/export"):
+        await node.transfers.check_replaceable(ID, "nfs")
+    with pytest.raises(SwarmError, match="belongs to the stack shop, not to blog"):
+        await stage(node, labels={STACK_LABEL: "blog"})
+    with pytest.raises(SwarmError, match="is not a volume name"):
+        await stage(node, "../db")
+    with pytest.raises(SwarmError, match="free some space"):
+        async with node.transfers.open_staging(ID, "big", {}, size_bytes=2**60):
+            pytest.fail("the copy has begun")
+
+
+async def test_changed_files_are_invalidated_but_never_through_a_link(node: VolumeNode, tmp_path: Path) -> None:
+    await stage(node)
+    data, outside = node.volumes.data_dir(STAGED), tmp_path / "outside"
+    outside.touch()
+    (data / "link").symlink_to(tmp_path)
+    for path in (outside, data / "rows"):
+        os.utime(path, (1, 1))
+    async with node.transfers.open_staging(ID, "db", {}) as staging:
+        await staging.invalidate(f"./link/outside\0{outside}\0../../../../outside\0./new\0./ro".encode())
+        await staging.invalidate(b"ws\0")
+    assert (outside.stat().st_mtime, (data / "rows").stat().st_mtime > 1) == (1, True)
+
+
+async def test_an_export_can_be_imported_with_the_labels_of_the_volume(node: VolumeNode) -> None:
+    exported = bytearray()
+
+    async def collect(chunk: bytes) -> None:
+        exported.extend(chunk)
+
+    await node.transfers.export("db", collect)
+    await node.transfers.import_(ID, "db", chunks(bytes(exported)))
+    assert rows(node) == {"db": "old", STAGED: "old"}
+    assert node.volumes.get(STAGED).labels[STACK_LABEL] == "shop"
+
+
+@pytest.mark.parametrize(
+    "data",
+    [b"", b"not an archive" * 100, archive(("a", "1"), ("b", "2"))[:1024], archive(("a", "1" * 5000))[:2000]],
+    ids=["empty", "text", "cut between files", "cut in a file"],
+)
+async def test_a_broken_archive_leaves_nothing_behind(node: VolumeNode, data: bytes) -> None:
+    with pytest.raises(SwarmError, match="cannot import volume db"):
+        await node.transfers.import_(ID, "db", chunks(data))
+    assert rows(node) == {"db": "old"}
+
+
+@pytest.mark.parametrize("entries", [[("../../../../x", "1")], [("up", "->../../../.."), ("up/x", "1")]])
+async def test_an_archive_cannot_write_outside_its_volume(node: VolumeNode, tmp_path: Path, entries) -> None:
+    with pytest.raises(SwarmError, match="cannot import volume db"):
+        await node.transfers.import_(ID, "db", chunks(archive(*entries)))
+    assert not (tmp_path / "x").exists()

@@ -1,0 +1,153 @@
+"""The programs that copy a volume's files as streams of bytes: rsync, tar, find and du."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import signal
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from swarmpy.aio.cancellation import race
+from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.errors import Code, SwarmError, precondition
+
+Sink: TypeAlias = Callable[[bytes], Awaitable[object]]
+
+CHUNK_BYTES: Final = 512 * 1024
+_MAX_ERROR_BYTES: Final = 4096
+
+RSYNC_SENDER: Final = (
+    *("rsync", "--server", "--daemon"),
+    f"--config={Path(__file__).resolve().with_name('rsyncd.conf')}",
+    ".",
+)
+RSYNC_RECEIVER: Final = (
+    # rsync reaches its peer only through a remote shell. This one connects it to our standard input and output.
+    *("sh", "-c", 'exec "$@" 3<&0 4>&1 </dev/null >&2', "sh"),
+    *("rsync", "--rsh=sh -c 'exec 5<&0; cat <&5 >&4 & exec cat <&3'", "--blocking-io", "--timeout=300"),
+    *("--archive", "--hard-links", "--acls", "--xattrs", "--sparse", "--numeric-ids", "--delete"),
+    "--modify-window=-1",  # compare nanoseconds
+    *("--compress", "--compress-level=1"),  # the holes of sparse files are sent as zeros
+    *("source::volume/", "."),
+)
+RSYNC_FILES_VANISHED: Final = 24
+
+_TAR_OPTIONS: Final = ("--file=-", "--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*")
+TAR_PACK: Final = ("tar", "--create", *_TAR_OPTIONS, "--format=posix", "--sparse", "--warning=no-file-ignored", ".")
+TAR_UNPACK: Final = ("tar", "--extract", *_TAR_OPTIONS, "--same-owner", "--same-permissions", "--ignore-zeros")
+"""With `--ignore-zeros`, tar reads its input to the end, where a compressed archive has its checksum."""
+
+DISK_USAGE: Final = ("du", "--summarize", "--block-size=1", ".")
+
+
+def find_changed(since: float) -> tuple[str, ...]:
+    """Return the command that lists the files changed after a Unix time. No program can set a file's ctime back."""
+    return ("find", ".", "-type", "f", "-newerct", f"@{max(since, 0):.3f}", "-print0")
+
+
+def require_rsync() -> None:
+    if shutil.which("rsync") is None:
+        raise precondition("rsync is not installed, and volumes are moved with it: install the package rsync")
+
+
+async def run_program(
+    action: str,
+    command: Sequence[str],
+    directory: Path,
+    *,
+    source: AsyncIterator[bytes] | None = None,
+    sink: Sink | None = None,
+    lock: int | None = None,
+    accepted: Collection[int] = (0,),
+) -> None:
+    """Run a program in a directory, from `source` to `sink`. It is killed, with its children, if either fails.
+
+    Args:
+        action: completes "cannot ..." in an error message.
+        lock: a descriptor that the program inherits.
+        accepted: the exit statuses that mean success.
+
+    Raises:
+        SwarmError: RESOURCE_EXHAUSTED if the disk is full; FAILED_PRECONDITION for any other failure of the program.
+    """
+    async with _process(action, command, directory, lock) as process:
+
+        async def finish() -> bytes:
+            async with asyncio.TaskGroup() as group:
+                errors = group.create_task(_read_first_errors(process))
+                await _read_output(process, sink)
+                await process.wait()
+            return errors.result()
+
+        with unwrap_exception_group():
+            errors = await race(finish(), _write_input(process, source))
+    if process.returncode not in accepted:
+        raise _failure(action, errors.decode(errors="replace"), process.returncode)
+
+
+@contextlib.asynccontextmanager
+async def _process(
+    action: str, command: Sequence[str], directory: Path, lock: int | None
+) -> AsyncGenerator[asyncio.subprocess.Process]:
+    pipe = asyncio.subprocess.PIPE
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *command,
+            cwd=directory,
+            env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            limit=CHUNK_BYTES,
+            pass_fds=() if lock is None else (lock,),
+            start_new_session=True,
+        )
+    except OSError as error:
+        raise precondition(f"cannot {action}: {error.filename}: {error.strerror}") from error
+    try:
+        yield process
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        assert process.stdin is not None
+        process.stdin.close()
+        await process.communicate()  # asyncio reports the exit only once the pipes are empty
+
+
+async def _write_input(process: asyncio.subprocess.Process, source: AsyncIterator[bytes] | None) -> bytes:
+    """Pass `source` to the program. This never returns, since only the program's exit ends a run."""
+    assert process.stdin is not None
+    with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # its exit status explains that
+        if source is not None:
+            async for chunk in source:
+                process.stdin.write(chunk)
+                await process.stdin.drain()
+        process.stdin.close()
+    return await asyncio.Future[bytes]()
+
+
+async def _read_output(process: asyncio.subprocess.Process, sink: Sink | None) -> None:
+    assert process.stdout is not None
+    while chunk := await process.stdout.read(CHUNK_BYTES):
+        if sink is not None:
+            await sink(chunk)
+
+
+async def _read_first_errors(process: asyncio.subprocess.Process) -> bytes:
+    assert process.stderr is not None
+    text = b""
+    while chunk := await process.stderr.read(_MAX_ERROR_BYTES):
+        text = (text + chunk)[:_MAX_ERROR_BYTES]
+    return text
+
+
+def _failure(action: str, errors: str, status: int | None) -> SwarmError:
+    """Return the error for a failed program. Its first message has the cause, and later ones the consequences."""
+    if "No space left on device" in errors or "Disk quota exceeded" in errors:
+        return SwarmError(Code.RESOURCE_EXHAUSTED, f"cannot {action}: the disk is full; free some space")
+    cause = errors.strip().partition("\n")[0] or f"the program ended with status {status}"
+    return precondition(f"cannot {action}: {cause}")

@@ -1,0 +1,89 @@
+"""The VolumeData gRPC service on node.sock: a thin adapter over `transfers`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+
+from swarmpy.api.v1 import transfers_pb2 as pb
+from swarmpy.api.v1 import transfers_pb2_grpc
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.registry.credentials import Credentials
+from swarmpy.worker.volume.transfers import VolumeTransfers
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+
+class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
+    """`pull_image` gets a missing image as a task would, given its reference, the credentials and the stack."""
+
+    def __init__(
+        self, transfers: VolumeTransfers, pull_image: Callable[[str, Credentials | None, str], Awaitable[None]]
+    ) -> None:
+        self._transfers, self._pull_image = transfers, pull_image
+
+    async def Prepare(self, request: pb.PrepareTransferRequest, context: Any) -> pb.VolumeDataResponse:
+        for name in request.volumes.names:
+            await self._transfers.check_replaceable(_checked_id(request.volumes.transfer_id), name)
+        for image in request.images:
+            given = image.auth
+            auth = Credentials(given.username, given.password, given.identity_token, given.registry_token)
+            await self._pull_image(image.reference, auth if image.HasField("auth") else None, image.stack)
+        return pb.VolumeDataResponse()
+
+    async def Send(self, requests: AsyncIterator[pb.RsyncMessage], context: Any) -> None:  # type: ignore[override]  # a coroutine handler
+        begin, transfers = (await _next(requests)).begin, self._transfers
+        name, since, is_final = begin.name, begin.changed_since, begin.is_final
+        async with transfers.open_source(name, measure=not since and not is_final, is_final=is_final) as found:
+            header = pb.RsyncHeader(labels=found.labels, size_bytes=found.size_bytes, checkpoint=found.checkpoint)
+            await context.write(pb.RsyncMessage(header=header))
+            await transfers.list_changed(
+                name, since, lambda paths: context.write(pb.RsyncMessage(changed_paths=paths)), is_final=is_final
+            )
+            await transfers.send(name, _data(b"", requests), lambda data: context.write(pb.RsyncMessage(data=data)))
+
+    async def Receive(self, requests: AsyncIterator[pb.RsyncMessage], context: Any) -> None:  # type: ignore[override]  # a coroutine handler
+        begin, header = (await _next(requests)).begin, (await _next(requests)).header
+        transfer_id, labels = _checked_id(begin.transfer_id), dict(header.labels)
+        async with self._transfers.open_staging(transfer_id, begin.name, labels, header.size_bytes) as staging:
+            while (message := await _next(requests)).HasField("changed_paths"):
+                await staging.invalidate(message.changed_paths)
+            await staging.receive(
+                _data(message.data, requests),
+                lambda data: context.write(pb.RsyncMessage(data=data)),
+                is_final=begin.is_final,
+            )
+
+    async def Swap(self, request: pb.TransferVolumes, context: Any) -> pb.SwapVolumesResponse:
+        return pb.SwapVolumesResponse(kept=await self._transfers.swap(_checked_id(request.transfer_id), request.names))
+
+    async def SetAside(self, request: pb.TransferVolumes, context: Any) -> pb.VolumeDataResponse:
+        for name in request.names:
+            await self._transfers.set_aside(_checked_id(request.transfer_id), name)
+        return pb.VolumeDataResponse()
+
+    async def Export(self, request: pb.ExportVolumeRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine handler
+        await self._transfers.export(request.name, lambda data: context.write(pb.VolumeChunk(data=data)))
+
+    async def Import(self, requests: AsyncIterator[pb.VolumeChunk], context: Any) -> pb.VolumeDataResponse:
+        first = await anext(requests, pb.VolumeChunk())
+        await self._transfers.import_(_checked_id(first.transfer_id), first.name, _data(first.data, requests))
+        return pb.VolumeDataResponse()
+
+
+async def _next(requests: AsyncIterator[pb.RsyncMessage]) -> pb.RsyncMessage:
+    if (message := await anext(requests, None)) is None:
+        raise SwarmError(Code.UNAVAILABLE, "the other node ended the copy before it had begun")
+    return message
+
+
+async def _data(first: bytes, requests: AsyncIterator[pb.RsyncMessage | pb.VolumeChunk]) -> AsyncIterator[bytes]:
+    yield first
+    async for request in requests:
+        yield request.data
+
+
+def _checked_id(transfer_id: str) -> str:
+    if not (transfer_id.isascii() and transfer_id.isalnum()):
+        raise invalid("a transfer's id must consist of letters and digits")
+    return transfer_id

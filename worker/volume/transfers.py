@@ -1,0 +1,289 @@
+"""This node's part in volume transfers: filling staging volumes, reading volumes for other nodes, and the swap.
+
+A transfer never writes to a volume that is in use. It fills a *staging* volume, and then two renames make that the
+volume and keep the previous data as a *replaced* volume. All three are ordinary volumes, so whatever an interrupted
+transfer leaves behind shows in `volume ls`. Writers of a staging volume and the swap hold its `exclusive_directory`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.files import sync_file_system
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.volume import LOCAL, OWNER_LABEL, check_volume_name
+from swarmpy.model.volume_transfer import TRANSFER_LABEL, replaced_name, staging_labels, staging_name
+from swarmpy.units import human_bytes
+from swarmpy.worker.concurrency.fairness import run_tree_operation
+from swarmpy.worker.containerd.types import Process, ProcessStatus
+from swarmpy.worker.volume import programs
+from swarmpy.worker.volume.catalog import VolumeCatalog, format_containers
+from swarmpy.worker.volume.directory_lock import exclusive_directory
+from swarmpy.worker.volume.inventory import is_plain_directory
+from swarmpy.worker.volume.programs import Sink, run_program
+from swarmpy.worker.volume.store import Volume
+
+RESERVED_BYTES: Final = 64 * 1024 * 1024
+"""The space that a move must leave free, for the node's own state."""
+_CLOCK_MARGIN_S: Final = 1.0
+"""File times come from a coarser clock than ours."""
+_END_OF_ARCHIVE: Final = bytes(1024)
+
+
+@dataclass(frozen=True, slots=True)
+class SourceHeader:
+    """What the receiver of a volume learns before its files. `size_bytes` is 0 unless it was measured."""
+
+    labels: Mapping[str, str]
+    size_bytes: int
+    checkpoint: float
+
+
+class VolumeTransfers:
+    """The operations of transfers on a node's volumes.
+
+    Args:
+        processes: returns the main process of each container.
+    """
+
+    def __init__(
+        self, catalog: VolumeCatalog, processes: Callable[[], Awaitable[Sequence[Process]]], clock: Clock
+    ) -> None:
+        self._catalog, self._store, self._processes, self._clock = catalog, catalog.local, processes, clock
+
+    async def check_replaceable(self, transfer_id: str, name: str) -> None:
+        """Raise the error that would prevent a swap even after the service tasks have stopped."""
+        existing = await self._find_plain(name)
+        staged = await asyncio.to_thread(self._store.find, staging_name(name, transfer_id))
+        if existing is not None and staged is not None and len({_stack(existing), _stack(staged)} - {""}) > 1:
+            raise precondition(
+                f"volume {name} on this node belongs to the stack {_stack(existing)}, not to {_stack(staged)}: remove "
+                "it, or choose another node"
+            )
+        _refuse_users(name, await self._running_users(name) & await self._standalone_users(name))
+
+    @asynccontextmanager
+    async def open_source(self, name: str, *, measure: bool, is_final: bool) -> AsyncIterator[SourceHeader]:
+        """Check that a volume can be moved away. During the final pass, no container can start on it."""
+        programs.require_rsync()
+        async with self._catalog.lock(name) if is_final else contextlib.nullcontext():
+            volume = await self._get_plain(name)
+            _refuse_users(name, await self._standalone_users(name))
+            checkpoint = self._clock.now() - _CLOCK_MARGIN_S
+            if is_final:
+                _refuse_users(name, await self._running_users(name))
+            else:
+                await self._sync(name)  # from now on, a write through a memory map changes the file's times again
+            yield SourceHeader(volume.labels, await self._size_bytes(name) if measure else 0, checkpoint)
+
+    async def list_changed(self, name: str, since: float, sink: Sink, *, is_final: bool) -> None:
+        """Send the paths of the files that have changed since a Unix time, each followed by NUL."""
+        accepted = (0,) if is_final else (0, 1)  # a file has vanished; a later pass has the rest
+        command = programs.find_changed(since)
+        await run_program(f"read volume {name}", command, self._store.data_dir(name), sink=sink, accepted=accepted)
+
+    async def send(self, name: str, source: AsyncIterator[bytes], sink: Sink) -> None:
+        """Run the sending rsync. It reports its errors to the receiver, whose result is that of the pass."""
+        directory, action = self._store.data_dir(name), f"send volume {name}"
+        await run_program(action, programs.RSYNC_SENDER, directory, source=source, sink=sink, accepted=range(256))
+
+    @asynccontextmanager
+    async def open_staging(
+        self, transfer_id: str, name: str, labels: Mapping[str, str], size_bytes: int = 0
+    ) -> AsyncIterator[StagingVolume]:
+        """Create and lock a staging volume that is to hold `size_bytes`, and flush it when the block has succeeded."""
+        check_volume_name(name)
+        staged = staging_name(name, transfer_id)
+        await self._catalog.create(Volume(name=staged, labels=staging_labels(labels, transfer_id), driver=LOCAL))
+        await self.check_replaceable(transfer_id, name)
+        directory = self._store.data_dir(staged)
+        async with exclusive_directory(directory) as lock:
+            if size_bytes:
+                _check_space(name, directory, size_bytes - await self._size_bytes(staged))
+            yield StagingVolume(name, directory, lock)
+            await self._sync(staged)
+
+    async def export(self, name: str, sink: Sink) -> None:
+        """Send a tar archive of a volume. It fails if a file changes while it is read."""
+        await self._get_plain(name)
+        await run_program(f"export volume {name}", programs.TAR_PACK, self._store.data_dir(name), sink=sink)
+
+    async def import_(self, transfer_id: str, name: str, archive: AsyncIterator[bytes]) -> None:
+        """Unpack a tar archive into a new staging volume, with the labels of the volume that it is to replace."""
+        existing, staged = await self._find_plain(name), staging_name(name, transfer_id)
+        if await asyncio.to_thread(self._store.find, staged) is not None:
+            raise precondition(f"volume {staged} exists already: run the command again")  # tar would follow its links
+        try:
+            async with self.open_staging(transfer_id, name, existing.labels if existing else {}) as staging:
+                await staging.unpack(archive)
+        except BaseException:
+            with contextlib.suppress(SwarmError):  # the first error is the one to report
+                await run_to_completion(self._catalog.remove(staged))
+            raise
+
+    async def swap(self, transfer_id: str, names: Sequence[str]) -> list[str]:
+        """Replace volumes with their staging volumes, and return the names under which their data is kept.
+
+        Raises:
+            SwarmError: NOT_FOUND, before any change, if a staging volume is missing; FAILED_PRECONDITION if a container
+                is running on one of the volumes.
+        """
+        async with AsyncExitStack() as locks:
+            pending = []
+            for name in sorted(set(names)):
+                await locks.enter_async_context(self._catalog.lock(name))
+                existing = await self._find_plain(name)
+                if existing is None or existing.labels.get(TRANSFER_LABEL) != transfer_id:
+                    await locks.enter_async_context(self._lock_for_swap(transfer_id, name))
+                    pending.append(name)
+            for name in pending:
+                staged, replaced = staging_name(name, transfer_id), replaced_name(name, transfer_id)
+                await run_to_completion(asyncio.to_thread(self._store.swap, name, staged, replaced))
+        kept = [replaced_name(name, transfer_id) for name in names]
+        return await asyncio.to_thread(lambda: [name for name in kept if self._store.find(name) is not None])
+
+    @asynccontextmanager
+    async def _lock_for_swap(self, transfer_id: str, name: str) -> AsyncIterator[None]:
+        staged = staging_name(name, transfer_id)
+        async with self._catalog.lock(staged):
+            volume = await asyncio.to_thread(self._store.find, staged)
+            if volume is None or volume.labels.get(TRANSFER_LABEL) != transfer_id:
+                raise not_found(f"the staging volume {staged} has been removed: run the command again")
+            async with exclusive_directory(self._store.data_dir(staged)):
+                for one in (name, staged):
+                    _refuse_users(one, await self._running_users(one))
+                await self._sync(staged)
+                yield
+
+    async def set_aside(self, transfer_id: str, name: str) -> None:
+        """Give a volume that has moved away its replaced name, unless that has been done."""
+        check_volume_name(name)
+        replaced = replaced_name(name, transfer_id)
+        async with self._catalog.lock(name):
+            if await asyncio.to_thread(self._store.find, replaced) is None:
+                await self._get_plain(name)
+                _refuse_users(name, await self._running_users(name) | await self._standalone_users(name))
+                await run_to_completion(asyncio.to_thread(self._store.rename, name, replaced))
+
+    async def _find_plain(self, name: str) -> Volume | None:
+        """Return a volume, if it exists. Raises FAILED_PRECONDITION unless it is, or would be, a plain directory."""
+        check_volume_name(name)
+        found = await self._catalog.find(name)
+        volume = Volume(name=name, named=True) if found is None else found.volume
+        if volume.is_anonymous:
+            raise precondition(f"volume {name} is anonymous: only named volumes can be moved, exported or replaced")
+        if not await asyncio.to_thread(is_plain_directory, self._store, volume):
+            place = f"the driver {volume.driver}" if volume.driver else volume.options.get("device", "another mount")
+            raise precondition(f"volume {name} has its data on {place}, not on this node's disk: copy it there")
+        return None if found is None else volume
+
+    async def _get_plain(self, name: str) -> Volume:
+        if (volume := await self._find_plain(name)) is None:
+            raise not_found(f"there is no volume {name!r} on this node")
+        return volume
+
+    async def _running_users(self, name: str) -> set[str]:
+        usage = await self._catalog.users.usage()
+        running = {one.container_id for one in await self._processes() if one.status is not ProcessStatus.STOPPED}
+        return running & usage.containers_using(Volume(name=name), str(self._store.data_dir(name)))
+
+    async def _standalone_users(self, name: str) -> set[str]:
+        usage = await self._catalog.users.usage()
+        return usage.containers_using(Volume(name=name), str(self._store.data_dir(name))) & set(usage.standalone_ids)
+
+    async def _size_bytes(self, name: str) -> int:
+        output = bytearray()
+
+        async def collect(chunk: bytes) -> None:
+            output.extend(chunk)
+
+        directory = self._store.data_dir(name)
+        await run_program(f"measure volume {name}", programs.DISK_USAGE, directory, sink=collect, accepted=(0, 1))
+        return int(output.split()[0])
+
+    async def _sync(self, name: str) -> None:
+        try:
+            await run_tree_operation(sync_file_system, self._store.data_dir(name))
+        except OSError as error:
+            raise precondition(f"cannot flush volume {name} to the disk: {error.strerror}") from error
+
+
+class StagingVolume:
+    """A locked staging volume, for the volume `name`. No container mounts it, so its links do not change under us."""
+
+    def __init__(self, name: str, directory: Path, lock: int) -> None:
+        self._name, self._directory, self._lock = name, directory, lock
+        self._partial_path = b""
+
+    async def invalidate(self, paths: bytes) -> None:
+        """Make rsync compare the contents of some files, given a part of a list of NUL-terminated paths."""
+        *complete, self._partial_path = (self._partial_path + paths).split(b"\0")
+        if len(self._partial_path) > programs.CHUNK_BYTES:
+            raise invalid(f"the sender of volume {self._name} has named a path that is too long")
+        await run_to_completion(run_tree_operation(_touch_files, self._directory.resolve(), complete))
+
+    async def receive(self, source: AsyncIterator[bytes], sink: Sink, *, is_final: bool) -> None:
+        """Run the receiving rsync."""
+        programs.require_rsync()
+        await run_program(
+            f"copy volume {self._name}",
+            programs.RSYNC_RECEIVER,
+            self._directory,
+            source=source,
+            sink=sink,
+            lock=self._lock,
+            accepted=(0,) if is_final else (0, programs.RSYNC_FILES_VANISHED),
+        )
+
+    async def unpack(self, archive: AsyncIterator[bytes]) -> None:
+        """Unpack a tar archive. tar itself accepts one that is cut off between two files."""
+        tail = b""
+
+        async def chunks() -> AsyncIterator[bytes]:
+            nonlocal tail
+            async for chunk in archive:
+                tail = (tail + chunk[-len(_END_OF_ARCHIVE) :])[-len(_END_OF_ARCHIVE) :]
+                yield chunk
+
+        action = f"import volume {self._name}"
+        await run_program(action, programs.TAR_UNPACK, self._directory, source=chunks(), lock=self._lock)
+        if tail != _END_OF_ARCHIVE:
+            raise invalid(f"cannot {action}: the archive is truncated")
+
+
+def _touch_files(directory: Path, paths: Sequence[bytes]) -> None:
+    """Change the modification times of the files that exist at these relative paths, not through any link."""
+    for relative in paths:
+        path = directory / os.fsdecode(relative)
+        if path.is_relative_to(directory) and os.path.lexists(path) and os.path.realpath(path) == str(path):
+            os.utime(path, follow_symlinks=False)
+
+
+def _check_space(name: str, directory: Path, needed_bytes: int) -> None:
+    free_bytes = shutil.disk_usage(directory).free
+    if needed_bytes > 0 and needed_bytes + RESERVED_BYTES > free_bytes:
+        raise SwarmError(
+            Code.RESOURCE_EXHAUSTED,
+            f"volume {name} needs {human_bytes(needed_bytes + RESERVED_BYTES)} on this node, which has "
+            f"{human_bytes(free_bytes)} free: free some space, or choose another node",
+        )
+
+
+def _refuse_users(name: str, users: set[str]) -> None:
+    if users:
+        raise precondition(f"volume {name} is in use by {format_containers(users)}: remove what uses it first")
+
+
+def _stack(volume: Volume) -> str:
+    return volume.labels.get(OWNER_LABEL) or volume.labels.get(STACK_LABEL, "")
