@@ -31,6 +31,7 @@ from swarmpy.provision.archive import Manifest, pack
 
 PYTHON: Final = "3.13.16"
 """Each release must take the latest patch version, and with it the latest OpenSSL: no distribution updates them."""
+RESTIC: Final = "0.18.1"
 STDLIB: Final = "lib/python3.13"
 LIBRARIES: Final = ("bzip2", "libexpat", "libffi", "liblzma", "libmpdec", "libuuid", "libzlib", "openssl")
 """The conda-forge packages whose shared libraries the standard library needs, apart from `UNUSED`."""
@@ -58,6 +59,7 @@ from {module} import {function}
 """
 _SMOKE_TEST: Final = """\
 set -eu
+"$1/restic" version
 "$1/swarmpyd" --addr "$2" --containerd off --docker-socket off --stop-tasks &
 trap 'kill $!; wait' EXIT
 until "$1/swarmpy" info >/dev/null 2>&1; do kill -0 $!; sleep 0.5; done
@@ -90,7 +92,8 @@ def build(workspace: Path) -> tuple[Path, Manifest]:
     python = builder / "bin/python3"
     _run(
         *("micromamba", "create", "--quiet", "--yes", "--root-prefix", workspace / "mamba", "--prefix", builder),
-        *("--relocate-prefix", BUILT_IN_PREFIX, "--override-channels", "--channel", "conda-forge", f"python={PYTHON}"),
+        *("--relocate-prefix", BUILT_IN_PREFIX, "--override-channels", "--channel", "conda-forge"),
+        *(f"python={PYTHON}", f"restic={RESTIC}"),
     )
     _copy_python(builder, release)
     pip = (python, "-m", "pip", "install", "--quiet", "--root-user-action=ignore", "-c", ROOT / "constraints.txt")
@@ -104,6 +107,7 @@ def build(workspace: Path) -> tuple[Path, Manifest]:
         sys.exit("the dashboard's terminal could not be downloaded: check that npm works")
     _copy_package_licenses(packages, release / "licenses")
     write_launchers(release)
+    shutil.copy(builder / "bin/restic", release / "bin")
     # Unchecked bytecode stays valid when unpacking changes the times of its sources.
     compile_all = ("-m", "compileall", "-q", "-j0", "--invalidation-mode=unchecked-hash", "-s", release)
     _run(release / "python/bin/python3", "-I", "-B", *compile_all, release / "python" / STDLIB)
@@ -111,7 +115,7 @@ def build(workspace: Path) -> tuple[Path, Manifest]:
 
 
 def _copy_python(builder: Path, release: Path) -> None:
-    """Copy the interpreter, the standard library, and the shared libraries that they load, with their licenses."""
+    """Copy the interpreter, the standard library, and the shared libraries that they load, and conda's licenses."""
     runtime = release / "python"
     shutil.copytree(builder / STDLIB, runtime / STDLIB, ignore=shutil.ignore_patterns(*UNUSED))
     (runtime / "bin").mkdir()
@@ -119,7 +123,7 @@ def _copy_python(builder: Path, release: Path) -> None:
     _run("strip", "--strip-debug", runtime / "bin/python3", *(runtime / STDLIB).glob("lib-dynload/*.so"))
     for path in builder.glob("conda-meta/*.json"):
         package = json.loads(path.read_text())
-        if package["name"] in (*LIBRARIES, "python"):
+        if package["name"] in (*LIBRARIES, "python", "restic"):
             licenses = Path(package["extracted_package_dir"], "info/licenses")
             shutil.copytree(licenses, release / "licenses" / f"{package['name']}-{package['version']}")
         if package["name"] in LIBRARIES:
@@ -147,7 +151,8 @@ def _platform_options() -> Iterator[str]:
 
 def _needed_glibc(release: Path) -> str:
     """Return the newest version of glibc whose symbols any binary uses."""
-    binaries = (release / "python/bin/python3", *release.rglob("*.so"), *release.rglob("*.so.*"))
+    programs = (release / "python/bin/python3", release / "bin/restic")
+    binaries = (*programs, *release.rglob("*.so"), *release.rglob("*.so.*"))
     minors = (int(minor) for path in binaries for minor in re.findall(rb"\0GLIBC_2\.(\d+)(?=\0)", path.read_bytes()))
     return f"2.{max(minors)}"
 

@@ -2,7 +2,7 @@
 
     swarmpy-VERSION/
         release.json        the `Manifest`
-        bin/                swarmpy and swarmpyd
+        bin/                swarmpy, swarmpyd and restic
         python/             CPython, with this package and its dependencies
         licenses/
         swarmpyd.service
