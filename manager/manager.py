@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 import grpc.aio
@@ -42,11 +42,15 @@ from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import FORWARDED_KEY, LeaderForwarder
 from swarmpy.manager.api.logs import read_last_lines
 from swarmpy.manager.api.raft_status import RaftStatusReporter
+from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.autoscaler.loop import Autoscaler
+from swarmpy.manager.backups.calls import ResticCalls
+from swarmpy.manager.backups.loop import BackupRunner
+from swarmpy.manager.backups.restore_source import BackupSource
 from swarmpy.manager.ca.authority import CertificateAuthority
 from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
 from swarmpy.manager.ca.rotations import KeyRotationReconciler
@@ -205,6 +209,18 @@ class Manager:
             AlertDelivery(store, clock, HttpWebhookSender(os.environ), self._raft.read_barrier, failures),
         )
 
+    @cached_property
+    def _backup_calls(self) -> ResticCalls:
+        def node_name() -> str:
+            node = self._store.view().get(NODES, self._settings.identity.node_id)
+            return self._settings.identity.node_id if node is None else node.name
+
+        def snapshot() -> AsyncGenerator[bytes, None]:
+            return save_snapshot(self._store, self._raft.status().term, self._clock.now())
+
+        state_dir = self._settings.state_dir
+        return ResticCalls(state_dir, node_name, snapshot, partial(open_node_client, state_dir))
+
     def _create_raft(self, config: RaftThreadConfig, sealer: StorageCipher) -> RaftThread:
         settings = self._settings
         return RaftThread(
@@ -348,9 +364,10 @@ class Manager:
                     store, clock, random_bytes, AcmeOrders(store, clock, random_bytes, dispatcher)
                 ),
                 AuxiliaryLoop.UPGRADES: lambda: UpgradeRunner(
-                    store, self._raft, clock, self._settings.state_dir, self._connect_to_node
+                    store, self._raft, clock, self._settings.state_dir, self._connect_to_releases
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
+                AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
                 AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
                 # The servers hold on to these, so they are reused, and reset themselves when they stop.
                 AuxiliaryLoop.STATS: lambda: self._stats,
@@ -366,11 +383,12 @@ class Manager:
         sources: dict[TransferKind, Source] = {
             TransferKind.MOVE: MoveSource(nodes, self._clock),
             TransferKind.IMPORT: UploadedSource(),
+            TransferKind.RESTORE: BackupSource(self._store, self._clock, self._random_bytes, self._backup_calls),
         }
         return TransferRunner(self._store, self._clock, nodes, sources, self._dispatcher.claims.has_reported)
 
     @asynccontextmanager
-    async def _connect_to_node(self, node_id: str) -> AsyncIterator[NodeReleases]:
+    async def _connect_to_releases(self, node_id: str) -> AsyncIterator[NodeReleases]:
         async with open_node_client(self._settings.state_dir, node_id) as node:
             yield node.releases
 
@@ -409,6 +427,7 @@ class Manager:
             alert_delivery=self._alert_delivery,
             autoscaler=self._autoscaler,
             analyzer=self._analyzer,
+            backup_calls=self._backup_calls,
             require_scheduler=self._require_scheduler,
             health=self._health,
         )

@@ -15,6 +15,7 @@ from swarmpy.api.v1 import (
     alerts_pb2_grpc,
     attachments_pb2_grpc,
     audit_pb2_grpc,
+    backups_pb2_grpc,
     control_pb2_grpc,
     dispatcher_pb2_grpc,
     edge_pb2_grpc,
@@ -23,6 +24,7 @@ from swarmpy.api.v1 import (
     node_pb2,
     node_pb2_grpc,
     payloads_pb2_grpc,
+    restores_pb2_grpc,
     service_images_pb2_grpc,
     sso_pb2_grpc,
     stats_pb2_grpc,
@@ -45,12 +47,14 @@ from swarmpy.manager.analysis.loop import ReleaseAnalyzer
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.api.audit import AuditServicer, AuditWriter
 from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
+from swarmpy.manager.api.backups import BackupsServicer
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
 from swarmpy.manager.api.containers import AttachmentsServicer, ContainerAttachments
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder, check_storable
 from swarmpy.manager.api.payloads import PayloadsServicer, SecretAndConfigDataProvider
 from swarmpy.manager.api.raft_status import RaftStatusReporter
+from swarmpy.manager.api.restores import RestoresServicer
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
 from swarmpy.manager.api.sso import SsoServicer
@@ -63,6 +67,7 @@ from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
 from swarmpy.manager.api.upgrades import UpgradesServicer
 from swarmpy.manager.api.users import AccessServicer
 from swarmpy.manager.autoscaler.loop import Autoscaler
+from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.ca.authority import CertificateAuthority
 from swarmpy.manager.ca.bootstrap import admit_node
 from swarmpy.manager.ca.servicer import CAServicer
@@ -84,6 +89,7 @@ from swarmpy.manager.stats.servicer import StatsServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.verdict import NodeVerdict
@@ -129,6 +135,7 @@ class GrpcServers:
     alert_delivery: AlertDelivery
     autoscaler: Autoscaler
     analyzer: ReleaseAnalyzer
+    backup_calls: BackupCalls
     require_scheduler: Callable[[], Scheduler]
     health: Callable[[], node_pb2.HealthResponse]
 
@@ -241,8 +248,11 @@ class GrpcServers:
         routes = RoutesServicer(self.api_store, self.clock, self.dispatcher)
         edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         upgrades_pb2_grpc.add_UpgradesServicer_to_server(UpgradesServicer(self.api_store, self.clock), server)
-        transfers = TransfersServicer(self.api_store, self.clock, self.random_bytes, self._explain)
-        transfers_pb2_grpc.add_TransfersServicer_to_server(transfers, server)
+        common, destinations = (self.api_store, self.clock, self.random_bytes), Destinations(self._explain)
+        transfers_pb2_grpc.add_TransfersServicer_to_server(TransfersServicer(*common, destinations), server)
+        backups_pb2_grpc.add_BackupsServicer_to_server(BackupsServicer(*common, self.backup_calls), server)
+        restores = RestoresServicer(*common, self.backup_calls, destinations)
+        restores_pb2_grpc.add_RestoresServicer_to_server(restores, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self.health), server)
 
     def _explain(self, version: ServiceVersion) -> tuple[NodeVerdict, ...]:

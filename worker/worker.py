@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import grpc.aio
 import structlog
 
-from swarmpy.api.v1 import node_pb2_grpc, task_access_pb2_grpc, upgrades_pb2_grpc
+from swarmpy.api.v1 import backups_pb2_grpc, node_pb2_grpc, task_access_pb2_grpc, upgrades_pb2_grpc
 from swarmpy.bootstrap.process import raise_open_files_limit
 from swarmpy.clock import Clock
 from swarmpy.daemon import access
@@ -29,6 +29,7 @@ from swarmpy.rpc.dial import SERVER
 from swarmpy.rpc.server import AuthAndErrorInterceptor, UnavailableServiceHandler, serving
 from swarmpy.security.identity import Identity
 from swarmpy.worker.access.servicer import TaskAccessServicer
+from swarmpy.worker.backup.servicer import NodeBackupsServicer
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.identity_store import IdentityStore
@@ -187,6 +188,8 @@ class Worker:
         self._serve_task_access(server)
         releases = NodeReleasesServicer(self._node_env.state_dir, find_installation(sys.executable), self._clock)
         upgrades_pb2_grpc.add_NodeReleasesServicer_to_server(releases, server)
+        backups = NodeBackupsServicer(self._node_env, self._runtime.api, self._clock)
+        backups_pb2_grpc.add_NodeBackupsServicer_to_server(backups, server)
         node_pb2_grpc.add_MachineServicer_to_server(self._runtime.rebooter, server)
         if read_node_file(self._node_env.state_dir).cluster_reads:
             from swarmpy.worker.session.cluster_reads import ClusterReadProxy

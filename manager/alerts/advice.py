@@ -169,15 +169,25 @@ def for_pending_task(service: Service, task: Task) -> IssueAdvice:
 
 
 def for_task_without_data(
-    service: Service, task: Task, found: IssueAdvice, claim: VolumeClaim, node: Node | None, *, waits: bool
+    service: Service,
+    task: Task,
+    found: IssueAdvice,
+    claim: VolumeClaim,
+    node: Node | None,
+    restore: str,
+    *,
+    waits: bool,
 ) -> IssueAdvice:
     """Replace the fix for a task that cannot run where its data is, since the usual ones would start it elsewhere.
 
     Args:
         node: the node with the data; None if it was removed.
+        restore: how to restore the data; empty if it has no backup.
         waits: the task does not start without the data.
     """
     release = f"`swarmpy service release {_task_name(service, task)}`"
+    if node is None and restore:
+        return IssueAdvice(found.cause, restore)
     if node is None:
         fix = f"have an admin restore {claim.label} on another node, and constrain the service to that node"
         then = f"; then a deployer can run {release}" if waits else ""
@@ -186,6 +196,7 @@ def for_task_without_data(
         fix = f"wait for the reboot of node {node.name}, which has its data ({claim.label})"
     elif node.state is NodeState.DOWN:
         fix = f"bring back node {node.name}, which has its data ({claim.label})"
+        fix += restore and f"; if it is gone for good, {restore}"
     elif node.spec.availability is not Availability.ACTIVE:
         activate = f"`swarmpy node update --availability active {_node_argument(node)}`"
         fix = f"have an admin activate the node with its data ({claim.label}): {activate}"

@@ -18,6 +18,7 @@ class AuxiliaryLoop(enum.Enum):
     ALERT_DELIVERY = "alerts are not sent"
     ALERTS = "other issues may be missing, and cause no alerts"
     AUTOSCALER = "replica counts do not change, and idle services do not start for their clients"
+    BACKUPS = "no backups are made"
     CERTIFICATES = "certificates of routes are not issued or renewed"
     ENFORCER = "tasks stay on nodes that no longer meet their constraints"
     EVENT_HISTORY = "the event history has gaps"

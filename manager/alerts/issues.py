@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from swarmpy.manager.alerts import advice
+from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.certificates.status import certificate_statuses
@@ -108,10 +109,11 @@ def find_issues(
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(view, service, has_edge, now))
         if service.spec.mode.kind.is_job:
-            _record(findings, "service", service, _check_job(view, service))
+            _record(findings, "service", service, _check_job(view, service, now))
         else:
             _record(findings, "service", service, _check_replicas(view, service, down, now))
             _record(findings, "service", service, _check_update(view, service, now))
+    findings.issues += backup_issues(view, now)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
 
@@ -214,7 +216,7 @@ def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node],
         summary = f"has {count.ready} of {count.desired} replicas ready"
         if count.ready >= count.desired:
             summary = "has tasks that keep failing"
-        found = _mind_data(view, service, count.stuck.task, advice.for_slot(service, count.stuck, down))
+        found = _mind_data(view, service, count.stuck.task, advice.for_slot(service, count.stuck, down), now)
         yield _IssueDetails(Condition.REPLICAS_MISSING, severity, summary, found, count.stuck.since)
     elif count.ready < count.desired:
         yield Condition.REPLICAS_MISSING
@@ -223,7 +225,9 @@ def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node],
         yield _IssueDetails(Condition.PORT_CLOSED, Severity.WARNING, summary, advice.for_closed_ports(service, warned))
 
 
-def _mind_data(view: StoreView, service: Service, task: Task, found: advice.IssueAdvice) -> advice.IssueAdvice:
+def _mind_data(
+    view: StoreView, service: Service, task: Task, found: advice.IssueAdvice, now: float
+) -> advice.IssueAdvice:
     """Return the advice for a stuck task, changed if following it could start the task without its data."""
     own = view.get(NODES, task.node_id)
     is_placed = own is not None and own.state is not NodeState.DOWN and (task.is_wanted or not task.desired_reason)
@@ -234,7 +238,8 @@ def _mind_data(view: StoreView, service: Service, task: Task, found: advice.Issu
     if claim is None or claim.is_released:
         return found
     node, waits = view.get(NODES, claim.node_id), claim in affinity.binding and task.is_wanted
-    return advice.for_task_without_data(service, task, found, claim, node, waits=waits)
+    restore = restore_advice(view, [one.source for one in affinity.latest if one.node_id == claim.node_id], now)
+    return advice.for_task_without_data(service, task, found, claim, node, restore, waits=waits)
 
 
 def _check_data(view: StoreView, service: Service) -> _Checks:
@@ -313,7 +318,7 @@ def _was_rolled_back_automatically(service: Service) -> bool:
     return service.previous_spec is None and not was_aborted  # a manual rollback keeps the previous spec
 
 
-def _check_job(view: StoreView, service: Service) -> _Checks:
+def _check_job(view: StoreView, service: Service, now: float) -> _Checks:
     # A failure lasts until a later run completes, not just until one starts.
     ended = next((run for run in reversed(service.runs) if run.state in (RunState.COMPLETE, RunState.FAILED)), None)
     if ended is None:
@@ -325,5 +330,5 @@ def _check_job(view: StoreView, service: Service) -> _Checks:
         )
     tasks = view.find(TASKS, "service_id", service.id)
     if blocked := next((task for task in tasks if task.pending_reason and not task.node_id and task.is_wanted), None):
-        found = _mind_data(view, service, blocked, advice.for_pending_task(service, blocked))
+        found = _mind_data(view, service, blocked, advice.for_pending_task(service, blocked), now)
         yield _IssueDetails(Condition.JOB_BLOCKED, Severity.WARNING, "cannot start a task", found, blocked.created_at)

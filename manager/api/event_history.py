@@ -23,6 +23,7 @@ from swarmpy.manager.api.event_buffer import EventBuffer
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import (
+    BACKUPS,
     CONFIGS,
     NETWORKS,
     NODES,
@@ -36,6 +37,7 @@ from swarmpy.manager.store.tables import (
 from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.model.access import Role
 from swarmpy.model.detailed_events import (
+    backup_events,
     gap_event,
     node_events,
     service_events,
@@ -54,6 +56,8 @@ MAX_EVENTS: Final = 2048
 MAX_EVENTS_PER_SOURCE: Final = 128
 """The share of a buffer that one object may take. A service's tasks count as one object."""
 
+_DETAILED: Final = (BACKUPS, NODES, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS)
+"""The tables whose changes cause detailed events."""
 _RETRY_S: Final = 0.1
 _log = structlog.get_logger()
 
@@ -82,9 +86,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         while True:
             # Replayed log entries are skipped: a removal has no timestamp, so it would be dated to the replay.
             await self._catch_up()
-            with self._store.watch(
-                CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS
-            ) as watch:
+            with self._store.watch(CONFIGS, NETWORKS, SECRETS, *_DETAILED) as watch:
                 self._watch, self._recording_since = watch, self._clock.now()
                 try:
                     while self._watch is not None:
@@ -111,7 +113,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         since, gaps = request.revision or self._store.revision, list[NodeEvent]()
         while True:
             try:
-                with self._store.watch(NODES, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS, since=since) as watch:
+                with self._store.watch(*_DETAILED, since=since) as watch:
                     yield pb.ListEventsResponse(events=_to_proto(gaps), revision=since)
                     while True:
                         commit = await watch.next()
@@ -155,7 +157,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                 buffer.add(next(self._numbers), event.attributes["service.id"], event, self._stack_of(change))
             return
         before, after = change.before, change.after
-        if change.table not in (UPGRADES, VOLUME_TRANSFERS) and (
+        if change.table not in (BACKUPS, UPGRADES, VOLUME_TRANSFERS) and (
             changed := object_event(after or before, before, self._time_of(change), removed=after is None)
         ):
             self._objects.add(next(self._numbers), change.id, changed, self._stack_of(change))
@@ -180,6 +182,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
             return transfer_events(before, after, self._time_of(change))
         if before is None or after is None:
             return ()
+        if change.table is BACKUPS:
+            return backup_events(before, after, self._time_of(change))
         if change.table is NODES:
             return node_events(before, after, self._time_of(change))
         if change.table is SERVICES:

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from msgspec.structs import replace
-
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.api.v1 import transfers_pb2_grpc
 from swarmpy.clock import Clock
@@ -16,13 +14,12 @@ from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.policy.volume_users import active_transfer, data_nodes
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.verdict import NodeVerdict
+from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.model.volume import check_volume_name
 from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.rpc.convert import fill
@@ -31,16 +28,8 @@ from swarmpy.rpc.convert import fill
 
 
 class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
-    """`explain` returns the scheduler's verdict on each node for the next task of a service version."""
-
-    def __init__(
-        self,
-        store: ApiStore,
-        clock: Clock,
-        random_bytes: RandomBytes,
-        explain: Callable[[ServiceVersion], Sequence[NodeVerdict]],
-    ) -> None:
-        self._store, self._clock, self._random_bytes, self._explain = store, clock, random_bytes, explain
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes, destinations: Destinations) -> None:
+        self._store, self._clock, self._random_bytes, self._destinations = store, clock, random_bytes, destinations
 
     async def ListTransfers(self, request: pb.ListTransfersRequest, context: Any) -> pb.ListTransfersResponse:
         response = pb.ListTransfersResponse()
@@ -57,11 +46,8 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
             source = source or _only_data_node(view, request.name, "--from")
             volumes = requests.volumes_used_with(view, request.name, source)
             transfer = VolumeTransfer(id=new_id(self._random_bytes), volumes=volumes, old_node_id=source)
-            target = find_node(view, request.to_node).id if request.to_node else self._choose_node(view, transfer)
-            transfer = requests.check(view, replace(transfer, node_id=target))
-            if problem := self._scheduling_problem(view, transfer):
-                raise precondition(f"cannot move volume {transfer.name} to node {transfer.node_name}: {problem}")
-            return transfer
+            target = find_node(view, request.to_node).id if request.to_node else ""
+            return self._destinations.choose(view, transfer, target, lambda node: (_wanted_tasks(view, node.id),))
 
         return await self._start(request, build)
 
@@ -106,28 +92,6 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
         return _response(
             await self._store.update(lambda tx: requests.create(tx, build(tx), now_s), request_id=request_id)
         )
-
-    def _choose_node(self, view: StoreView, transfer: VolumeTransfer) -> str:
-        """Return the id of the node with the fewest tasks among those that a move could go to."""
-        problems = []
-        others = (node for node in view.all(NODES) if node.id != transfer.old_node_id)
-        for node in sorted(others, key=lambda node: (_wanted_tasks(view, node.id), node.name)):
-            candidate = requests.with_node_names(view, replace(transfer, node_id=node.id))
-            if not (problem := requests.obstacle(view, candidate) or self._scheduling_problem(view, candidate)):
-                return node.id
-            problems.append(f"{node.name}: {problem}")
-        causes = "; ".join(problems[:3]) or "the swarm has no other node"
-        raise precondition(f"no node can take volume {transfer.name} ({causes})")
-
-    def _scheduling_problem(self, view: StoreView, transfer: VolumeTransfer) -> str:
-        """Return why the scheduler would not assign a replica to the node; empty if it would. Jobs finish first."""
-        users = affected_users(view, transfer)
-        versions = {version.id: version for task, version in users if task.is_wanted and not task.iteration}
-        for version in versions.values():
-            for verdict in self._explain(version):
-                if verdict.node_id == transfer.node_id and verdict.obstacles:
-                    return f"{version.name} cannot run there ({verdict.obstacles[0]})"
-        return ""
 
 
 def _only_data_node(view: StoreView, volume: str, flag: str) -> str:

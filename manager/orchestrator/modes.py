@@ -11,10 +11,10 @@ from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, Servi
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.model.constraints import get_node_value, spread_key
 from swarmpy.model.job import Run
-from swarmpy.model.mounts import is_per_slot, local_mounts
+from swarmpy.model.mounts import is_per_slot, local_mounts, requires_its_node
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
-from swarmpy.model.states import ModeKind, MountType, RunState, TaskState, VolumeAffinity
+from swarmpy.model.states import ModeKind, MountType, RunState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import HELD, LEFT, DesiredSlot, DesiredSlotState, desired_state_for_node
 
@@ -58,8 +58,8 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     if excess <= 0:
         return []
     volumes = [mount for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME]
-    is_required = spec.task.placement.volume_affinity is VolumeAffinity.REQUIRE
-    if any(is_required or is_per_slot(mount) for mount in volumes):
+    has_backups = spec.backup is not None
+    if any(is_per_slot(mount) or requires_its_node(spec.task, mount, has_backups=has_backups) for mount in volumes):
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
     groups: dict[SlotId, tuple[str, ...]] = {}

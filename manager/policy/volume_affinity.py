@@ -119,12 +119,13 @@ def affinity_with(
     latest = _latest_per_source(claims)
     setting = version.task.placement.volume_affinity
     is_single = _is_single_replica(view, task)
+    has_backups = (service := view.get(SERVICES, task.service_id)) is not None and service.spec.backup is not None
     # Until all managers are upgraded a waiting task could not be released, so none is made to wait.
     can_bind = can_store_claims(view)
 
     def binds(claim: VolumeClaim) -> bool:
-        is_required = requires_its_node(version.task, mounts[claim]) or _is_rebooting(view.get(NODES, claim.node_id))
-        is_tied = is_required or claim.is_pinned or would_flip(claim)
+        is_required = requires_its_node(version.task, mounts[claim], has_backups=has_backups)
+        is_tied = is_required or _is_rebooting(view.get(NODES, claim.node_id)) or claim.is_pinned or would_flip(claim)
         return can_bind and claim in latest and not claim.is_released and is_tied
 
     def would_flip(claim: VolumeClaim) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,7 +12,7 @@ from swarmpy.errors import precondition
 from swarmpy.manager.maintenance.plan import after_recovery
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.state import StoreState
-from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES, Table
+from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NODES, UPGRADES, VOLUME_CLAIMS, Table
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
@@ -40,12 +41,15 @@ class RecoveredMembership:
 
 
 def force_new_cluster(
-    state: StoreState, index: int, founder: RecoveringManagerInfo, *, now_s: float
+    state: StoreState, index: int, founder: RecoveringManagerInfo, *, now_s: float, is_restore: bool = False
 ) -> RecoveredMembership:
     """Make `founder` the only manager, with one transaction at log entry `index`.
 
     Former managers become workers in state DOWN, and reconnect as workers if they are still running. The change is an
     ordinary entry chained to the previous state, so no entry made for the old group can be applied after it.
+
+    Args:
+        is_restore: the state is from a snapshot file.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, the state has no cluster, is from a newer release, or does not contain this
@@ -71,6 +75,7 @@ def force_new_cluster(
         ),
         *(_put(NODES, _clear_boot_id(node), revision) for node in workers),
         *(_put(UPGRADES, after_recovery(upgrade), revision) for upgrade in state.rows(UPGRADES).all()),
+        *(_protect_data(state, revision) if is_restore else ()),
     ]
     data = codec.encode_entry(state.digest, revision, [codec.EncodedTransaction(changes)])
     state.apply(index, data)
@@ -82,6 +87,19 @@ def require_cluster(state: StoreState) -> Cluster:
     for cluster in state.rows(CLUSTERS).all():
         return cluster
     raise precondition("this manager has not received the state of the swarm yet: use another manager's")
+
+
+def _protect_data(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:
+    """Keep the replicas of a swarm with backups off empty volumes, and the swarm itself from writing to its targets.
+
+    Its nodes may all be gone, and it may be a copy of a swarm that is still running.
+    """
+    targets = state.rows(BACKUP_TARGETS).all()
+    for target in targets:
+        yield _put(BACKUP_TARGETS, msgspec.structs.replace(target, is_read_only=True), revision)
+    for claim in state.rows(VOLUME_CLAIMS).all() if targets else ():
+        if claim.has_data:
+            yield _put(VOLUME_CLAIMS, msgspec.structs.replace(claim, is_pinned=True), revision)
 
 
 def _sole_manager_row(known: Node | None, founder: RecoveringManagerInfo, member_id: int, now_s: float) -> Node:

@@ -101,7 +101,9 @@ class _RecoveryAttempt:
         founder = self._founder
         before, revision = source.state.rows(NODES).get(founder.node_id), source.state.revision
         index = source.index + 1
-        membership = force_new_cluster(source.state, index, founder, now_s=self._now_s)
+        membership = force_new_cluster(
+            source.state, index, founder, now_s=self._now_s, is_restore=source.saved is not None
+        )
         if source.saved is not None:
             lines = recovery_report.restore_report(source, source.saved, revision, membership.given_up, founder.addr)
         else:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from swarmpy.manager.recovery.source import RecoverySource
 from swarmpy.manager.store.state import StoreState
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SERVICES, TASKS, Table
+from swarmpy.manager.store.tables import BACKUP_TARGETS, CONFIGS, NETWORKS, NODES, SERVICES, TASKS, Table
 from swarmpy.model.node import Node
 from swarmpy.snapshot.format import SnapshotHeader
 
@@ -55,6 +55,9 @@ def restore_report(
         f"not kept: changes made after {saved}, and this node's previous identity",
         *_demotion_lines(demoted),
     ]
+    if len(source.state.rows(BACKUP_TARGETS)):
+        lines.append("replicas with data wait for their nodes, or for `swarmpy swarm restore --volumes`")
+        lines.append("backup targets are read-only until `swarmpy backup target update --writable NAME`")
     known = [node.manager.addr for node in demoted if node.manager is not None]
     if addr not in known and known:
         lines.append(

@@ -17,6 +17,8 @@ from swarmpy.model.access import Token, User
 from swarmpy.model.alerts import Alert, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.audit import AuditLogHead, AuditRecord
+from swarmpy.model.backup import BackupStatus
+from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.certificate import Certificate, IssuerKey
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
@@ -246,6 +248,10 @@ AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(
     23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN, features.USERS
 )
 UPGRADES: Final[Table[Upgrade]] = Table(24, "upgrades", "upgrade", Upgrade, Scope.PUBLIC, features.UPGRADES)
+BACKUP_TARGETS: Final[Table[BackupTarget]] = Table(
+    25, "backup_targets", "backup target", BackupTarget, Scope.ADMIN, features.BACKUPS, (_by_name(),)
+)
+BACKUPS: Final[Table[BackupStatus]] = Table(26, "backups", "backup", BackupStatus, Scope.CUSTOM, features.BACKUPS)
 VOLUME_TRANSFERS: Final[Table[VolumeTransfer]] = Table(
     27, "volume_transfers", "volume transfer", VolumeTransfer, Scope.ADMIN, features.VOLUME_TRANSFERS
 )

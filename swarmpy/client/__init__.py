@@ -53,7 +53,9 @@ if TYPE_CHECKING:
     from swarmpy.model.access import Grant, Quota, Role
     from swarmpy.model.alerts import ReceiverKind, ReceiverStatus
     from swarmpy.model.autoscaling import AutoscalingPolicy
+    from swarmpy.model.backup import BackupWork
     from swarmpy.model.backup_policy import BackupMode, BackupPolicy
+    from swarmpy.model.backup_target import TargetCredentials
     from swarmpy.model.config import ConfigSpec
     from swarmpy.model.issues import ClusterIssue
     from swarmpy.model.network import NetworkSpec
@@ -84,6 +86,7 @@ __all__ = [
     "AutoscalingPolicy",
     "BackupMode",
     "BackupPolicy",
+    "BackupWork",
     "BlockingClient",
     "Change",
     "Changes",
@@ -142,6 +145,7 @@ __all__ = [
     "ServiceWriteResult",
     "SsoRule",
     "SwarmError",
+    "TargetCredentials",
     "TaskFilter",
     "TaskSpec",
     "TaskState",
@@ -171,7 +175,9 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.access": "Grant Quota Role",
     "swarmpy.model.alerts": "ReceiverKind ReceiverStatus",
     "swarmpy.model.autoscaling": "AutoscalingPolicy",
+    "swarmpy.model.backup": "BackupWork",
     "swarmpy.model.backup_policy": "BackupMode BackupPolicy",
+    "swarmpy.model.backup_target": "TargetCredentials",
     "swarmpy.model.config": "ConfigSpec",
     "swarmpy.model.issues": "ClusterIssue",
     "swarmpy.model.network": "NetworkSpec",

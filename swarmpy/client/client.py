@@ -26,6 +26,7 @@ from swarmpy.reasons import Reason
 if TYPE_CHECKING:
     from swarmpy.client.alerts import Alerts
     from swarmpy.client.audit import Audit
+    from swarmpy.client.backups import Backups, NodeBackups
     from swarmpy.client.cluster import ClusterCalls
     from swarmpy.client.configs import Configs
     from swarmpy.client.containers import Containers
@@ -295,6 +296,14 @@ class Client:
         return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call)
 
     @cached_property
+    def backups(self) -> Backups:
+        from swarmpy.api.v1 import backups_pb2, restores_pb2
+        from swarmpy.client.backups import Backups
+
+        control = self._transport.control
+        return Backups(control(backups_pb2, "Backups"), control(restores_pb2, "Restores"), self._call)
+
+    @cached_property
     def transfers(self) -> Transfers:
         from swarmpy.api.v1 import transfers_pb2
         from swarmpy.client.transfers import Transfers
@@ -359,6 +368,14 @@ class Client:
         from swarmpy.client.local import LocalNode
 
         return LocalNode(self._transport.node(node_pb2, "LocalNode"), self._local)
+
+    @cached_property
+    def node_backups(self) -> NodeBackups:
+        """This node's access to backup targets, which works without a cluster."""
+        from swarmpy.api.v1 import backups_pb2
+        from swarmpy.client.backups import NodeBackups
+
+        return NodeBackups(self._transport.node(backups_pb2, "NodeBackups"), self._local)
 
     @cached_property
     def containers(self) -> Containers:

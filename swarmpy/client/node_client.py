@@ -12,6 +12,7 @@ from swarmpy.errors import invalid
 from swarmpy.rpc.status import NODE_KEY
 
 if TYPE_CHECKING:
+    from swarmpy.client.backups import NodeBackups
     from swarmpy.client.containers import Containers
     from swarmpy.client.images import Images
     from swarmpy.client.local_networks import LocalNetworks
@@ -71,6 +72,13 @@ class NodeClient:
         from swarmpy.client.volume_data import VolumeData
 
         return VolumeData(self._stub(transfers_pb2, "VolumeData"), self._call)
+
+    @cached_property
+    def backups(self) -> NodeBackups:
+        from swarmpy.api.v1 import backups_pb2
+        from swarmpy.client.backups import NodeBackups
+
+        return NodeBackups(self._stub(backups_pb2, "NodeBackups"), self._call)
 
     @cached_property
     def task_access(self) -> TaskAccess:

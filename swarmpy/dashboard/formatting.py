@@ -13,7 +13,7 @@ from swarmpy.dashboard import status
 from swarmpy.ids import short_id
 from swarmpy.model.release_progress import is_canary
 from swarmpy.model.states import enum_name
-from swarmpy.parsing import autoscaling, release
+from swarmpy.parsing import autoscaling, backup, release
 from swarmpy.parsing.images import without_digest
 from swarmpy.units import format_duration
 
@@ -83,6 +83,7 @@ def plural(count: int, noun: str) -> str:
 FILTERS: Final[dict[str, Any]] = {
     "age": age,
     "autoscaling_settings": autoscaling.format_settings,
+    "backup_settings": backup.format_settings,
     "cpu": cpu,
     "duration": format_duration,
     "enum": enum_name,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from swarmpy.model.backup import BackupStatus, BackupWork
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.node import Node
 from swarmpy.model.reboot import RebootStep
@@ -99,6 +100,16 @@ def transfer_events(before: VolumeTransfer | None, after: VolumeTransfer, at: fl
     for volume in after.volumes if before is None or before.step is not after.step else ():
         attributes = {"name": volume, "node": after.node_name, "node.id": after.node_id, "from": after.old_node_name}
         yield _event("volume", f"{after.kind}: {after.status_text}", volume, at, attributes, after.details)
+
+
+def backup_events(before: BackupStatus, after: BackupStatus, at: float) -> Iterator[NodeEvent]:
+    """Yield an event for a backup or a trial restore that has ended, such as `backup: failed`."""
+    for work in BackupWork:
+        status = after.work(work)
+        if status.ended_at and status.ended_at != before.work(work).ended_at:
+            action = f"{work.label}: {'failed' if status.error else 'completed'}"
+            attributes = {"name": after.name, "service": after.service, "node": after.node, "target": after.target}
+            yield _event("volume" if after.volume else "swarm", action, after.id, at, attributes, status.error)
 
 
 def service_events(before: Service, after: Service, at: float) -> Iterator[NodeEvent]:

@@ -37,13 +37,17 @@ class Condition(enum.StrEnum):
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
     UPGRADE_PAUSED = "upgrade_paused"
     REBOOT_STUCK = "reboot_stuck"
+    BACKUP_FAILED = "backup_failed"
+    BACKUP_OVERDUE = "backup_overdue"
+    BACKUP_UNVERIFIED = "backup_unverified"
 
 
 class ClusterIssue(Model, frozen=True):
-    """A current problem of one node or service.
+    """A current problem of one node, service or backup target.
 
-    `key` identifies the issue for as long as it lasts. `kind` is the type of the object, `node` or `service`, and
-    `object_id` and `name` are the object's. `since` is the Unix time at which the issue began, or 0 if unknown.
+    `key` identifies the issue for as long as it lasts. `kind` is the type of the object: `node`, `service`, or `target`
+    for a backup target. `object_id` and `name` are the object's. `since` is the Unix time at which the issue began, or
+    0 if unknown.
 
     `summary`, `cause` and `fix` are plain text. `cause` may quote a task's output. `fix` puts commands in backticks.
     `severity` and `condition` hold `Severity` and `Condition` values; a newer manager may send others.

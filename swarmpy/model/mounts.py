@@ -45,10 +45,10 @@ def is_per_slot(mount: Mount) -> bool:
     return mount.type is MountType.VOLUME and ".Task.Slot" in mount.source
 
 
-def requires_its_node(task: TaskSpec, mount: Mount) -> bool:
+def requires_its_node(task: TaskSpec, mount: Mount, *, has_backups: bool) -> bool:
     """Return whether a task waits for the node that has the data of this local mount, by its setting or by default."""
     setting = task.placement.volume_affinity
-    return setting is VolumeAffinity.REQUIRE or (not setting and is_per_slot(mount))
+    return setting is VolumeAffinity.REQUIRE or (not setting and (has_backups or is_per_slot(mount)))
 
 
 def is_local_device(file_system: str, device: str) -> bool:

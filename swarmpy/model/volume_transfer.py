@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.ids import short_id
+from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.base import Model
 
 TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
@@ -46,6 +47,7 @@ class VolumeTransfer(Model, frozen=True):
         is_committed: the replicas use the new data. After that, an error only means that they did not become ready.
         stopped: the slots whose tasks were stopped, as `Task.place_key`.
         kept: the volumes on the node that have the data which the transfer has replaced there.
+        backups: for a restore, the backup that each volume gets.
     """
 
     id: str = ""
@@ -65,6 +67,7 @@ class VolumeTransfer(Model, frozen=True):
     kept: tuple[str, ...] = ()
     created_at: float = 0.0
     updated_at: float = 0.0
+    backups: tuple[RestoredBackup, ...] = ()
 
     @property
     def name(self) -> str:

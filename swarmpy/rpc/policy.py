@@ -156,6 +156,14 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "GetUpgrade": Policy(Runs.READ, Role.VIEWER, "view the cluster"),
         "StartUpgrade ControlUpgrade": Policy(Runs.LEADER, Role.ADMIN, "upgrade the cluster"),
     },
+    "Backups": {
+        "ListBackups": Policy(Runs.READ, Role.VIEWER, "view backups"),
+        "ListPoints": Policy(Runs.LEADER, Role.VIEWER, "view backups"),
+        "RunBackups": Policy(Runs.LEADER, Role.OPERATOR, "run backups"),
+        "ListTargets": Policy(Runs.READ, Role.ADMIN, "manage backup targets"),
+        "AddTarget UpdateTarget RemoveTarget": Policy(Runs.LEADER, Role.ADMIN, "manage backup targets"),
+    },
+    "Restores": {"RestoreVolumes FindLostData AdoptData": Policy(Runs.LEADER, Role.ADMIN, "restore volumes")},
     "Transfers": {
         "ListTransfers LocateVolume": Policy(Runs.READ, Role.ADMIN, "move, export or import volumes"),
         "MoveVolume ImportVolume CancelTransfer": Policy(Runs.LEADER, Role.ADMIN, "move, export or import volumes"),
@@ -187,6 +195,11 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "Images": {"List Get": _VIEW_NODE, "Pull Push Tag Remove Prune Load Save Login Resolve Tags Search": _CHANGE_NODE},
     "Volumes": {"List Get": _VIEW_NODE, "Create Remove Prune": _CHANGE_NODE},
+    "NodeBackups": {  # the leader calls these, except the last, which no node allows through a tunnel
+        "SaveVolumes VerifyBackup RestoreFiles LoadDump FetchState": replace(
+            _on_node(Role.ADMIN, "run a node's backups", Audit.CHANGES), user_port=False
+        ),
+    },
     "VolumeData": {
         "Export Import": _TRANSFER_ON_NODE,
         # The leader calls these.

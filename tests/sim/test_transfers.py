@@ -85,7 +85,7 @@ class World(Shop):
         await self.until(lambda: self.cluster.node(node).state is NodeState.DOWN)
 
 
-def scenario(test):
+def scenario(test, world_type=World):
     async def run(**parameters) -> None:
         model = Model()
         observer = TaskObserver(model)
@@ -93,7 +93,7 @@ def scenario(test):
             observer.cluster = cluster
             await Operations(cluster, model, random.Random(0)).create_stack()
             await cluster.wait(10)
-            await test(World(cluster, model), **parameters)
+            await test(world_type(cluster, model), **parameters)
             assert not model.violations
 
     @functools.wraps(test)

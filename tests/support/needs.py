@@ -23,7 +23,7 @@ from swarmpy.worker.network.link.support import networking_unsupported_reason
 
 ROOT: Final = Path(__file__).parents[2]
 DOCKER_CLIENTS: Final = os.environ.get("SWARMPY_DOCKER_CLIENTS", "/opt/docker-clients/bin")
-"""The directory with the newest Docker CLI, Compose and buildx. Tests of the Engine API prefer it to PATH."""
+"""The directory with the programs from conda-forge, such as the newest Docker CLI. Tests prefer it to PATH."""
 SEARCH_PATH: Final = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 BASE_PROGRAMS: Final = frozenset(
     """
@@ -128,11 +128,14 @@ NEEDS: Final = {
     "haproxy": _apt("haproxy", "haproxy"),
     "ip": _apt("iproute2", "ip", "bridge", "ss", "tc"),
     "iptables": _apt("iptables", *_IPTABLES),
+    "minio": Need(Source.CONDA, "minio-server", ("minio",)),
     "mkfs.ext4": _apt("e2fsprogs", "mkfs.ext4"),
     "nft": _apt("nftables", "nft"),
     "pebble": _apt("pebble", "pebble", "pebble-challtestsrv"),
     "ps": _apt("procps", "ps", "pgrep"),
+    "rclone": Need(Source.CONDA, "rclone", ("rclone",)),
     "redis-server": _apt("redis-server", "redis-server", "redis-cli"),
+    "restic": Need(Source.CONDA, "restic", ("restic",)),  # Debian 12 has 0.14
     "rsync": _apt("rsync", "rsync"),
     "runc": _apt("runc", "runc"),
     "sshd": _apt("openssh-server", "sshd", "ssh", "ssh-keygen"),
@@ -154,8 +157,10 @@ NEEDS: Final = {
 
 def locate(program: str) -> str | None:
     """Return the path of a program, or None if it is not installed."""
-    is_docker_client = program in ("docker", "docker-buildx", "docker-compose")
-    return shutil.which(program, path=f"{DOCKER_CLIENTS}:{SEARCH_PATH}" if is_docker_client else SEARCH_PATH)
+    is_from_conda = program == "docker" or any(
+        program in need.programs for need in NEEDS.values() if need.source is Source.CONDA
+    )
+    return shutil.which(program, path=f"{DOCKER_CLIENTS}:{SEARCH_PATH}" if is_from_conda else SEARCH_PATH)
 
 
 def expand(names: Iterable[str]) -> set[str]:

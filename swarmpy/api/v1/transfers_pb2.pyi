@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarmpy.api.v1 import backups_pb2 as _backups_pb2
 from swarmpy.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -40,6 +41,7 @@ class VolumeTransfer(_message.Message):
     KEPT_FIELD_NUMBER: _builtins.int
     CREATED_AT_FIELD_NUMBER: _builtins.int
     UPDATED_AT_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     kind: _builtins.str
@@ -63,6 +65,8 @@ class VolumeTransfer(_message.Message):
     def stopped(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def kept(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[_backups_pb2.RestoredBackup]: ...
     def __init__(
         self,
         *,
@@ -83,10 +87,11 @@ class VolumeTransfer(_message.Message):
         kept: _abc.Iterable[_builtins.str] | None = ...,
         created_at: _builtins.float = ...,
         updated_at: _builtins.float = ...,
+        backups: _abc.Iterable[_backups_pb2.RestoredBackup] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "error", b"error", "id", b"id", "is_canceled", b"is_canceled", "is_committed", b"is_committed", "kept", b"kept", "kind", b"kind", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "old_node_id", b"old_node_id", "old_node_name", b"old_node_name", "step", b"step", "stopped", b"stopped", "updated_at", b"updated_at", "version", b"version", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "created_at", b"created_at", "error", b"error", "id", b"id", "is_canceled", b"is_canceled", "is_committed", b"is_committed", "kept", b"kept", "kind", b"kind", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "old_node_id", b"old_node_id", "old_node_name", b"old_node_name", "step", b"step", "stopped", b"stopped", "updated_at", b"updated_at", "version", b"version", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

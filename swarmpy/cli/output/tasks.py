@@ -114,7 +114,7 @@ class TaskListing:
         template = service.spec.task
         if node.state is NodeState.DOWN and (mounts := local_mounts(template)):
             reason = f"waits for node {node.name}, which has its data: the node is down"
-            if any(requires_its_node(template, mount) for mount in mounts):
+            if any(requires_its_node(template, mount, has_backups=service.spec.backup is not None) for mount in mounts):
                 reason += f"; to start without that data, run `swarmpy service release {service.name}.{task.slot}`"
             return reason
         is_held = service.member_wait is not None and task.slot in service.member_wait.held

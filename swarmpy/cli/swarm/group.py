@@ -26,6 +26,7 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
 from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, USER_PORT_FLAGS, apply_edge_flags, apply_user_port_flags
+from swarmpy.cli.swarm.restore import restore
 from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
@@ -257,7 +258,7 @@ def leave(session: Session, force: bool) -> None:
     session.echo("Node left the swarm.")
 
 
-for _command in (adopt, ca, snapshot, status, unlock, unlock_key, upgrade):
+for _command in (adopt, ca, restore, snapshot, status, unlock, unlock_key, upgrade):
     swarm.add_command(_command)
 
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 from swarmpy.client import Client
 from swarmpy.dashboard.mirror import ClusterMirror
-from swarmpy.dashboard.pages.base import Page, PageContext, by_name, find, sort_key
+from swarmpy.dashboard.pages.base import PAGE_SIZE, Page, PageContext, by_name, find, sort_key
+from swarmpy.dashboard.status import Badge, BadgeColor
+from swarmpy.model.backup import BackupState
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -18,6 +20,13 @@ from swarmpy.parsing.routes import format_options
 
 MAX_CONFIG_BYTES_SHOWN: Final = 64 * 1024
 
+_BACKUP_COLORS: Final = {
+    BackupState.OK: BadgeColor.GOOD,
+    BackupState.RUNNING: BadgeColor.BUSY,
+    BackupState.SCHEDULED: BadgeColor.BUSY,
+    BackupState.NONE: BadgeColor.WARN,
+    BackupState.NOT_SCHEDULED: BadgeColor.IDLE,
+}
 _CERTIFICATE_TONES: Final = {
     CertificateState.VALID: "good",
     CertificateState.PENDING: "busy",
@@ -104,7 +113,19 @@ def volume_list(view: PageContext) -> Page:
         for name in names.rows
     }
     values = {"nodes": nodes, "node": None, "shown": names, "users": users, "locations": locations}
-    return Page("volumes.html", "Volumes", values)
+    return Page("volumes.html", "Volumes", values | _backups(view))
+
+
+def _backups(view: PageContext) -> dict[str, Any]:
+    """Return the statuses of backups that match the filter, the most urgent first, with their badges."""
+    query = view.query("backups", lambda client: client.backups.list(), follows_store=True)
+    rows = [
+        (status, Badge(_BACKUP_COLORS.get(state := status.state(view.now), BadgeColor.BAD), state.capitalize()))
+        for status in query.value or ()
+        if view.matches(status.name, status.service)
+    ]
+    rows.sort(key=lambda row: row[1].rank)
+    return {"backups": rows[:PAGE_SIZE], "more_backups": max(0, len(rows) - PAGE_SIZE)}
 
 
 async def _fetch_route_stats(client: Client) -> dict[str, RouteStats]:

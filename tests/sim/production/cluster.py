@@ -9,15 +9,19 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 
+from swarmpy.api.v1 import backups_pb2, edge_pb2, restores_pb2, transfers_pb2
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.api.v1 import edge_pb2, transfers_pb2
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.allocator.allocator import Allocator
+from swarmpy.manager.api.backups import BackupsServicer
+from swarmpy.manager.api.restores import RestoresServicer
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.transfers import TransfersServicer
+from swarmpy.manager.backups.loop import BackupRunner
+from swarmpy.manager.backups.restore_source import BackupSource
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
@@ -29,6 +33,7 @@ from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
+from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.manager.transfers.loop import TransferRunner
 from swarmpy.manager.transfers.sources import MoveSource, UploadedSource
 from swarmpy.model import features
@@ -42,6 +47,7 @@ from swarmpy.model.states import NodeRole
 from swarmpy.model.volume_transfer import TransferKind
 from swarmpy.rpc.convert import from_proto, unpack
 from swarmpy.security.names import CertificateSubject
+from tests.sim.production.backup_store import BackupStore
 from tests.sim.production.disks import Disks
 from tests.sim.production.virtual_time import LoopClock
 from tests.sim.production.worker import TICK_S, Observer, Process, Worker
@@ -59,6 +65,7 @@ class SimulatedCluster:
         self.store, self.clock, self._group = store, LoopClock(), group
         self.workers = {name: Worker(name, self.clock, observer) for name in NODE_NAMES}
         self.disks = Disks(self.workers, self.clock)
+        self.backup_store = BackupStore(self.workers, self.disks, self.clock)
         self._random_bytes, self._request_ids = random_source(), itertools.count(1)
         self._api_store = GuardedStore(store, (check_roles, check_changes), ())
         self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
@@ -80,9 +87,15 @@ class SimulatedCluster:
             peer=lambda worker: CertificateSubject("c", worker.name, NodeRole.WORKER),
         )
         scheduler = Scheduler(store, clock)
-        explain = partial(scheduler.explain, on_each_node=True)
-        self._transfers = TransfersServicer(self._api_store, clock, random_bytes, explain)
-        sources = {TransferKind.MOVE: MoveSource(self.disks, clock), TransferKind.IMPORT: UploadedSource()}
+        destinations = Destinations(partial(scheduler.explain, on_each_node=True))
+        self._transfers = TransfersServicer(self._api_store, clock, random_bytes, destinations)
+        self._backups = BackupsServicer(self._api_store, clock, random_bytes, self.backup_store)
+        self._restores = RestoresServicer(self._api_store, clock, random_bytes, self.backup_store, destinations)
+        sources = {
+            TransferKind.MOVE: MoveSource(self.disks, clock),
+            TransferKind.IMPORT: UploadedSource(),
+            TransferKind.RESTORE: BackupSource(store, clock, random_bytes, self.backup_store),
+        }
         loops = (
             dispatcher,
             Allocator(store, clock),
@@ -91,6 +104,7 @@ class SimulatedCluster:
             ConstraintEnforcer(store),
             RebootRunner(store, self.raft, clock, self._order_reboot),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.has_reported),
+            BackupRunner(store, clock, self.backup_store),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
         )
@@ -124,6 +138,14 @@ class SimulatedCluster:
     async def call_transfers(self, caller: Principal, method: str, **fields):
         request = getattr(transfers_pb2, f"{method}Request")(**fields)
         return await self._call(self._transfers, caller, f"Transfers/{method}", request)
+
+    async def call_backups(self, caller: Principal, method: str, **fields):
+        request = getattr(backups_pb2, f"{method}Request")(**fields)
+        return await self._call(self._backups, caller, f"Backups/{method}", request)
+
+    async def call_restores(self, caller: Principal, method: str, **fields):
+        request = getattr(restores_pb2, f"{method}Request")(**fields)
+        return await self._call(self._restores, caller, f"Restores/{method}", request)
 
     async def _call(self, servicer, caller: Principal, method: str, request):
         if "request_id" in request.DESCRIPTOR.fields_by_name:

@@ -18,6 +18,7 @@ from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import update_controls
 from swarmpy.model import spec
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
+from swarmpy.model.backup import BackupPoint, BackupStatus
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.history import HistoryEntry
@@ -92,6 +93,8 @@ def client_with_markup():
     routed = RouteStatus("s1", X, route, 1, (CertificateStatus(X, X, X, 1.0, problem=X, fix=X),))
     client.routes.list = returning(RouteListing((routed,), (EdgeNodeStatus("n1", X, X, problems=(X,)),)))
     client.cluster.issues = returning([ClusterIssue(X, X, X, one, X, X, X, X, 1.0) for one in ("s1", "n1")])
+    backed_up = BackupStatus(id=X, volume=X, service=X, node=X, schedule=X, target=X, latest=BackupPoint(id=X))
+    client.backups = SimpleNamespace(list=returning([backed_up, BackupStatus(id=X, schedule=X, problem=X)]))
     client.services.explain = returning((NodeVerdict("n1", X, (X,)),))
     traffic = RouteStats(route.address, responses_per_s={"2xx": 7.0, "5xx": 0.5}, latency_s=0.012)
     client.stats.services = returning([ServiceStats("s1", X, routes=(traffic,))])

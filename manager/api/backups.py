@@ -1,0 +1,229 @@
+"""The Backups gRPC service: manages targets, reports on backups, and requests runs from the leader's loop."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import backups_pb2 as pb
+from swarmpy.api.v1 import backups_pb2_grpc
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found, precondition
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import require_role, unfiltered, visible
+from swarmpy.manager.api.preconditions import checked_request_id
+from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named, find_service
+from swarmpy.manager.backups import plan
+from swarmpy.manager.backups.calls import BackupCalls
+from swarmpy.manager.backups.coverage import Covered, coverage, data_in_use
+from swarmpy.manager.backups.targets import all_targets, find_target, missing_target, seal_access, unseal_access
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model import features
+from swarmpy.model.access import Role
+from swarmpy.model.backup import BackupStatus, BackupWork
+from swarmpy.model.backup_target import MAX_TARGETS, BackupTarget, TargetAccess, TargetCredentials, check_credentials
+from swarmpy.model.validate.names import check_config_or_secret_name
+from swarmpy.model.volume import is_volume_name
+from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.security.recovery_key import check_recovery_key, repository_access
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+
+class BackupsServicer(backups_pb2_grpc.BackupsServicer):
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes, calls: BackupCalls) -> None:
+        self._store, self._clock, self._random_bytes, self._calls = store, clock, random_bytes, calls
+
+    async def AddTarget(self, request: pb.AddTargetRequest, context: Any) -> pb.BackupsResponse:
+        if problems := list(check_config_or_secret_name("name", request.name, "backup target")):
+            raise InvalidSpecError(problems)
+        access, request_id = _checked(from_proto(request.access, TargetAccess)), checked_request_id(request)
+        view = self._store.view()
+        if any(one.name == request.name and unseal_access(view, one) == access for one in all_targets(view)):
+            return pb.BackupsResponse()  # a retry
+        # Checked twice, since opening the target may create a repository whose key would otherwise be lost.
+        _check_new_target(view, request.name, access.url)
+        await self._calls.open_target(repository_access(access), is_read_only=request.is_read_only)
+        target = BackupTarget(
+            id=new_id(self._random_bytes),
+            name=request.name,
+            url=access.url,
+            is_read_only=request.is_read_only,
+            created_at=self._clock.now(),
+        )
+
+        def change(tx: Transaction) -> None:
+            _check_new_target(tx, target.name, target.url)
+            sealed = seal_access(tx, target.id, access, self._random_bytes)
+            tx.create(BACKUP_TARGETS, replace(target, sealed_access=sealed))
+
+        await self._store.update(change, request_id=request_id)
+        return pb.BackupsResponse()
+
+    async def UpdateTarget(self, request: pb.UpdateTargetRequest, context: Any) -> pb.BackupsResponse:
+        view, request_id = self._store.view(), checked_request_id(request)
+        target = _find_target(view, request.ref)
+        access = unseal_access(view, target)
+        credentials = access.credentials.updated_with(from_proto(request.credentials, TargetCredentials))
+        if request.url and request.url.partition(":")[0] != access.url.partition(":")[0]:
+            credentials = from_proto(request.credentials, TargetCredentials)  # another kind of server
+        access = _checked(replace(access, url=request.url or access.url, credentials=credentials))
+        is_read_only = request.is_read_only if request.HasField("is_read_only") else target.is_read_only
+        _check_url_is_unused(view, access.url, target.name)
+        if not is_read_only or access != unseal_access(view, target):
+            await self._calls.open_target(repository_access(access), is_read_only=is_read_only)
+
+        def change(tx: Transaction) -> None:
+            sealed = seal_access(tx, target.id, access, self._random_bytes)
+            tx.update(BACKUP_TARGETS, replace(target, url=access.url, sealed_access=sealed, is_read_only=is_read_only))
+
+        await self._store.update(change, request_id=request_id)
+        return pb.BackupsResponse()
+
+    async def RemoveTarget(self, request: pb.RemoveTargetRequest, context: Any) -> pb.BackupsResponse:
+        def change(tx: Transaction) -> None:
+            target = _find_target(tx, request.ref)
+            users = [
+                one.name
+                for one in tx.all(SERVICES)
+                if one.spec.backup is not None and find_target(tx, one.spec.backup.target) == target
+            ]
+            if users and not request.force:
+                raise precondition(
+                    f"service {min(users)} uses {target.name}: give it another --backup-target, or use --force"
+                )
+            tx.delete(BACKUP_TARGETS, target.id)
+
+        await self._store.update(change, request_id=checked_request_id(request))
+        return pb.BackupsResponse()
+
+    async def ListTargets(self, request: pb.ListTargetsRequest, context: Any) -> pb.ListTargetsResponse:
+        response = pb.ListTargetsResponse()
+        for target in all_targets(self._store.view()):
+            fill(response.targets.add(), replace(target, sealed_access=b""))
+        return response
+
+    async def ListBackups(self, request: pb.ListBackupsRequest, context: Any) -> pb.ListBackupsResponse:
+        view, caller = unfiltered(self._store.view()), current_caller()
+        statuses = _all_statuses(view, self._clock.now())
+        return _list_response(
+            one for one in statuses if caller.is_admin or (one.volume and caller.may(Role.VIEWER, one.stack))
+        )
+
+    async def ListPoints(self, request: pb.ListPointsRequest, context: Any) -> pb.ListPointsResponse:
+        view = unfiltered(self._store.view())
+        access = unseal_access(view, target_of_volume(view, request.volume, request.target))
+        response = pb.ListPointsResponse()
+        for point in await self._calls.list_points(repository_access(access, request.volume)):
+            fill(response.points.add(), point)
+        return response
+
+    async def RunBackups(self, request: pb.RunBackupsRequest, context: Any) -> pb.ListBackupsResponse:
+        if request.work not in tuple(BackupWork):
+            raise invalid(f"unknown kind of backup run: use one of {', '.join(BackupWork)}")
+        work, now = BackupWork(request.work), self._clock.now()
+
+        def change(tx: Transaction) -> None:
+            for covered in _covered_by(tx, request.ref):
+                stored = tx.get(BACKUPS, covered.id)
+                status = plan.reconciled(stored, covered, now)
+                if status.problem or (work is BackupWork.TRIAL and status.latest is None):
+                    raise precondition(f"{status.label}: {status.problem or 'it has no backup yet: make one first'}")
+                status = plan.with_work(status, work, requested=status.work(work).requested + 1)
+                (tx.update if stored else tx.create)(BACKUPS, replace(status, updated_at=now))
+
+        await self._store.update(change, request_id=checked_request_id(request))
+        view = unfiltered(self._store.view())
+        return _list_response(filter(None, (view.get(BACKUPS, one.id) for one in _covered_by(view, request.ref))))
+
+
+def target_of_volume(view: StoreView, volume: str, target_name: str) -> BackupTarget:
+    """Return the target in which to look for a volume's backups, if the caller has the call's role on the volume.
+
+    Only admins can reach backups that have no status, such as those of another swarm.
+    """
+    if volume and not is_volume_name(volume):
+        raise invalid(f"{volume!r} is not a volume name: see `swarmpy backup ls`")
+    status = visible(view).get(BACKUPS, volume)
+    if not current_caller().is_admin:
+        if status is None:
+            raise not_found(f"there is no backup of volume {volume}: see `swarmpy backup ls`")
+        require_role(view, BACKUPS, status)
+        if target_name not in ("", status.target):
+            raise current_caller().denied(f"read backup target {target_name}", Role.ADMIN)
+    name = target_name or (status.target if status is not None else "")
+    if (target := find_target(view, name)) is None:
+        raise not_found(missing_target(name))
+    return target
+
+
+def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
+    """Yield the statuses as the loop is about to store them, and then an empty one for all other data in use."""
+    statuses = {status.id: status for status in view.all(BACKUPS)}
+    statuses |= {key: plan.reconciled(statuses.get(key), one, now) for key, one in coverage(view).items()}
+    yield from statuses.values()
+    for service in view.all(SERVICES):
+        for claim in {(one.source, one.node_id): one for one in data_in_use(view, service)}.values():
+            if claim.source not in statuses and not claim.is_void:
+                name = claim.source
+                yield BackupStatus(
+                    id=name, volume=name, service=service.name, stack=service.stack, node=claim.node_name
+                )
+
+
+def _covered_by(view: StoreView, ref: str) -> list[Covered]:
+    """Return the volumes of a service, or the swarm's state in each target. Raises if there is nothing."""
+    covered = coverage(view).values()
+    if not ref:
+        if not current_caller().is_admin:
+            raise current_caller().denied("back up the swarm's state", Role.ADMIN)
+        if found := [one for one in covered if one.claim is None]:
+            return found
+        raise precondition("there is no writable backup target: see `swarmpy backup target ls`")
+    service = find_service(view, ref)
+    if service.spec.backup is None:
+        fix = f"run `swarmpy service update --backup-schedule @daily {service.name}`"
+        raise precondition(f"service {service.name} has no backup settings: {fix}")
+    volumes = {claim.source for claim in data_in_use(view, service)}
+    if found := [one for one in covered if one.id in volumes]:
+        return found
+    raise precondition(f"service {service.name} has no data yet: wait until one of its tasks has started")
+
+
+def _checked(access: TargetAccess) -> TargetAccess:
+    access = replace(access, url=access.url.rstrip("/"))
+    check_credentials(access.url, access.credentials)
+    check_recovery_key(access.recovery_key)
+    return access
+
+
+def _check_new_target(view: StoreView, name: str, url: str) -> None:
+    require_feature_level(get_cluster(view), "backup targets", features.BACKUPS)
+    if view.count(BACKUP_TARGETS, "name", name):
+        message = f"backup target {name} already exists: choose another name, or use `swarmpy backup target update`"
+        raise SwarmError(Code.ALREADY_EXISTS, message)
+    if len(view.all(BACKUP_TARGETS)) >= MAX_TARGETS:
+        raise precondition(f"a cluster can have {MAX_TARGETS} backup targets: remove one first")
+    _check_url_is_unused(view, url, name)
+
+
+def _check_url_is_unused(view: StoreView, url: str, name: str) -> None:
+    if other := next((one for one in view.all(BACKUP_TARGETS) if one.url == url and one.name != name), None):
+        raise SwarmError(Code.ALREADY_EXISTS, f"backup target {other.name} already has this URL: use another path")
+
+
+def _find_target(view: StoreView, ref: str) -> BackupTarget:
+    return find_named(view, BACKUP_TARGETS, ref, least=MIN_SPEC_ID_PREFIX)
+
+
+def _list_response(statuses: Iterable[BackupStatus]) -> pb.ListBackupsResponse:
+    response = pb.ListBackupsResponse()
+    for status in sorted(statuses, key=lambda status: (status.volume, status.target, status.node)):
+        fill(response.backups.add(), status)
+    return response

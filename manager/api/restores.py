@@ -1,0 +1,113 @@
+"""The Restores gRPC service: starts the transfers that restore volumes, and recovers the data of lost nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.api.v1 import restores_pb2 as pb
+from swarmpy.api.v1 import restores_pb2_grpc, transfers_pb2
+from swarmpy.clock import Clock
+from swarmpy.errors import invalid
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.api.backups import target_of_volume
+from swarmpy.manager.api.preconditions import checked_request_id
+from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.backups import lost_data, restores
+from swarmpy.manager.backups.calls import BackupCalls
+from swarmpy.manager.backups.targets import unseal_access
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.transfers import requests
+from swarmpy.manager.transfers.destinations import Destinations
+from swarmpy.model.backup import RestoredBackup, select_point
+from swarmpy.model.node import Capability
+from swarmpy.model.volume import check_volume_name
+from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.rpc.convert import fill
+from swarmpy.security.recovery_key import repository_access
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+MAX_VOLUMES: Final = 32
+MAX_NODE_CALLS: Final = 16
+
+
+class RestoresServicer(restores_pb2_grpc.RestoresServicer):
+    def __init__(
+        self, store: ApiStore, clock: Clock, random_bytes: RandomBytes, calls: BackupCalls, destinations: Destinations
+    ) -> None:
+        self._store, self._clock, self._random_bytes = store, clock, random_bytes
+        self._calls, self._destinations = calls, destinations
+
+    async def RestoreVolumes(self, request: pb.RestoreVolumesRequest, context: Any) -> transfers_pb2.TransferResponse:
+        volumes, request_id = list(dict.fromkeys(request.volumes)), checked_request_id(request)
+        if not 0 < len(volumes) <= MAX_VOLUMES:
+            raise invalid(f"name 1 to {MAX_VOLUMES} volumes to restore")
+        if request.new_name and len(volumes) > 1:
+            raise invalid("only one volume at a time can be restored under a new name")
+        for name in filter(None, (*volumes, request.new_name)):
+            check_volume_name(name)
+        backups = await self._select_backups(request, volumes)
+
+        def change(tx: Transaction) -> VolumeTransfer:
+            transfer = restores.new_transfer(tx, new_id(self._random_bytes), backups, request.new_name)
+            node_id = find_node(tx, request.node).id if request.node else restores.default_node(tx, transfer)
+            transfer = self._destinations.choose(tx, transfer, node_id, partial(restores.crowding, tx, transfer))
+            restores.check_replicas_stay_whole(tx, transfer)
+            return requests.create(tx, transfer, self._clock.now())
+
+        response = transfers_pb2.TransferResponse()
+        fill(response.transfer, await self._store.update(change, request_id=request_id))
+        return response
+
+    async def FindLostData(self, request: pb.FindLostDataRequest, context: Any) -> pb.FindLostDataResponse:
+        inventory = await self._inventory()
+        response = pb.FindLostDataResponse()
+        for lost in lost_data.find_lost_data(self._store.view(), inventory):
+            fill(response.lost.add(), lost)
+        return response
+
+    async def AdoptData(self, request: pb.AdoptDataRequest, context: Any) -> pb.AdoptDataResponse:
+        inventory = await self._inventory()
+
+        def change(tx: Transaction) -> None:
+            found = lost_data.find_lost_data(tx, inventory)
+            restores.adopt(tx, [one for one in found if one.node_id == request.node_id])
+
+        await self._store.update(change, request_id=checked_request_id(request))
+        return pb.AdoptDataResponse()
+
+    async def _select_backups(self, request: pb.RestoreVolumesRequest, volumes: Sequence[str]) -> list[RestoredBackup]:
+        """Return a backup for each volume. Those that were saved together with the first one are preferred."""
+        backups: list[RestoredBackup] = []
+        for volume in volumes:
+            view = self._store.view()
+            target = target_of_volume(view, volume, request.target)
+            points = await self._calls.list_points(repository_access(unseal_access(view, target), volume))
+            point = next((one for one in points if backups and one.run and one.run == backups[0].point.run), None)
+            point = point or select_point(
+                points, f"volume {volume} in {target.name}", at=request.at, ref=request.backup
+            )
+            backups.append(RestoredBackup(volume=volume, target_id=target.id, point=point))
+        return backups
+
+    async def _inventory(self) -> lost_data.Inventory:
+        """Ask all nodes for their volumes. If one fails, so does this: its data may be newer than any backup."""
+        view, limit = self._store.view(), asyncio.Semaphore(MAX_NODE_CALLS)
+        if not lost_data.find_lost_data(view, {}):
+            return {}
+
+        async def list_volumes(node_id: str) -> dict[str, float]:
+            async with limit:
+                return await self._calls.list_volumes(node_id)
+
+        nodes = (one for one in view.all(NODES) if Capability.CONTAINER in one.description.capabilities)
+        with unwrap_exception_group():
+            async with asyncio.TaskGroup() as group:
+                tasks = {one.id: group.create_task(list_volumes(one.id)) for one in nodes if not lost_data.is_lost(one)}
+        return {node_id: task.result() for node_id, task in tasks.items()}

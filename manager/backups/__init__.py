@@ -1,0 +1,1 @@
+"""Backups: their targets, the leader's loop that makes and verifies them, and restores."""

@@ -1,0 +1,136 @@
+"""The work of backups: restic on this manager for the swarm's state and for lists, and calls to nodes for volumes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.backup import BackupPoint, SavedBackup
+from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.restic.repository import Repository, Write, open_repository
+
+if TYPE_CHECKING:
+    from swarmpy.client.node_client import NodeClient
+
+MAX_QUERIES: Final = 4
+"""How many restic processes API calls may have on a manager. Each needs about 100 MB to derive its key."""
+
+
+class BackupCalls(Protocol):
+    """Everything that backups do outside the store. Each method raises SwarmError with the cause and the fix."""
+
+    async def open_target(self, state: RepositoryAccess, *, is_read_only: bool) -> None:
+        """Check the access to the swarm's backups. Unless it is read-only, create their repository if there is none."""
+
+    async def list_points(self, repository: RepositoryAccess) -> list[BackupPoint]:
+        """Return the backups, oldest first."""
+
+    async def save_state(self, state: RepositoryAccess, keep_s: float) -> SavedBackup: ...
+
+    async def save_volumes(
+        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
+    ) -> list[SavedBackup]: ...
+
+    async def verify(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, *, prune: bool) -> None:
+        """Make a trial restore on a node, or on this manager if `node_id` is empty."""
+
+    async def create_empty(self, node_id: str, volume: str, labels: Mapping[str, str]) -> None:
+        """Create a staging volume, in place of any that an earlier attempt has left."""
+
+    async def restore_files(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str
+    ) -> None: ...
+
+    async def load_dump(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]
+    ) -> None: ...
+
+    async def list_volumes(self, node_id: str) -> dict[str, float]:
+        """Return when each of a node's plain local volumes was created."""
+
+
+class ResticCalls:
+    """The `BackupCalls` of a real manager.
+
+    Args:
+        node_name: returns the name of this manager's node.
+        snapshot: yields a snapshot file of the present state.
+        connect: opens the calls to the node with an id.
+    """
+
+    def __init__(
+        self,
+        state_dir: Path,
+        node_name: Callable[[], str],
+        snapshot: Callable[[], AsyncGenerator[bytes, None]],
+        connect: Callable[[str], AbstractAsyncContextManager[NodeClient]],
+    ) -> None:
+        self._state_dir, self._node_name, self._snapshot, self._connect = state_dir, node_name, snapshot, connect
+        self._queries = asyncio.Semaphore(MAX_QUERIES)
+
+    async def open_target(self, state: RepositoryAccess, *, is_read_only: bool) -> None:
+        async with self._queries, self._open(state) as repository:
+            await (repository.points() if is_read_only else repository.prepare(may_create=True))
+
+    async def list_points(self, repository: RepositoryAccess) -> list[BackupPoint]:
+        async with self._queries, self._open(repository) as opened:
+            try:
+                return await opened.points()
+            except SwarmError as error:
+                if error.code is Code.NOT_FOUND:
+                    return []
+                raise
+
+    async def save_state(self, state: RepositoryAccess, keep_s: float) -> SavedBackup:
+        async def produce(write: Write) -> None:
+            async with aclosing(self._snapshot()) as chunks:
+                async for chunk in chunks:
+                    await write(chunk)
+
+        async with self._open(state) as repository:
+            await repository.prepare(may_create=False)
+            return await repository.finish_backup(await repository.save_stream(produce), keep_s)
+
+    async def save_volumes(
+        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
+    ) -> list[SavedBackup]:
+        async with self._connect(node_id) as node:
+            return await node.backups.save(repositories, policy, task_id)
+
+    async def verify(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, *, prune: bool) -> None:
+        if node_id:
+            async with self._connect(node_id) as node:
+                await node.backups.verify(repository, point, prune=prune)
+        else:
+            async with self._open(repository) as opened:
+                await opened.verify(point, prune=prune)
+
+    async def create_empty(self, node_id: str, volume: str, labels: Mapping[str, str]) -> None:
+        async with self._connect(node_id) as node:
+            try:
+                await node.volumes.remove(volume, force=True)
+            except SwarmError as error:  # retryable, since the container that loaded a dump is still being removed
+                raise SwarmError(Code.UNAVAILABLE, error.message) from error
+            await node.volumes.create(volume, labels=labels)
+
+    async def restore_files(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str) -> None:
+        async with self._connect(node_id) as node:
+            await node.backups.restore_files(repository, point, volume)
+
+    async def load_dump(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]
+    ) -> None:
+        async with self._connect(node_id) as node:
+            await node.backups.load_dump(repository, point, task_id, command)
+
+    async def list_volumes(self, node_id: str) -> dict[str, float]:
+        async with self._connect(node_id) as node:
+            return {one.name: one.created_at for one in await node.volumes.list() if not (one.driver or one.options)}
+
+    def _open(self, access: RepositoryAccess) -> AbstractAsyncContextManager[Repository]:
+        return open_repository(access, self._state_dir, self._node_name())

@@ -1,0 +1,102 @@
+"""What is backed up: the volumes that services' policies cover, where each one is, and the swarm's state. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
+from swarmpy.manager.policy.volume_affinity import expand_source
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.backup import swarm_status_id
+from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.backup_target import BackupTarget
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service, version_id
+from swarmpy.model.spec import Mount
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim
+
+
+@dataclass(frozen=True, slots=True)
+class Covered:
+    """A volume that is to be backed up, or the swarm's state if it has no `claim`.
+
+    Attributes:
+        id: that of its `BackupStatus`.
+        problem: why the settings allow no backup, with the fix.
+    """
+
+    id: str
+    policy: BackupPolicy
+    target: BackupTarget | None
+    service: Service | None = None
+    claim: VolumeClaim | None = None
+    problem: str = ""
+
+
+def coverage(view: StoreView) -> dict[str, Covered]:
+    """Return everything that is to be backed up, by id. Of two services with one volume, the first by name counts."""
+    covered: dict[str, Covered] = {}
+    for service in sorted((one for one in view.all(SERVICES) if one.spec.backup), key=lambda one: one.name):
+        for volume in _covered_volumes(view, service):
+            covered.setdefault(volume.id, volume)
+    for target in (one for one in all_targets(view) if not one.is_read_only):
+        # The state is kept for as long as any volume's backups, which may need the services of their time.
+        keeps = [BackupPolicy().keep_s, *(one.policy.keep_s for one in covered.values() if one.target is target)]
+        status_id = swarm_status_id(target.name)
+        covered[status_id] = Covered(status_id, BackupPolicy(keep_s=max(keeps) if all(keeps) else 0.0), target)
+    return covered
+
+
+def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
+    """Return the claim on each replica's newest data in each volume or directory, with its mount, in order of slot.
+
+    Slots that were scaled away are left out, since their data no longer changes, unless the service has no other.
+    """
+    version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    claims = sorted(view.find(VOLUME_CLAIMS, "service", service.name.casefold()), key=lambda claim: claim.used_at)
+    if version is None or not claims:
+        return {}
+    slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
+    if slots:
+        newest = {(claim.slot, claim.source): claim for claim in claims if claim.slot in slots}
+    else:
+        newest = {(0, claim.source): claim for claim in claims if not claim.is_void}
+    found = {}
+    for claim in sorted(newest.values(), key=lambda claim: (claim.slot, claim.source)):
+        task = Task(id="", service_id=service.id, spec_version=version.number, slot=claim.slot)
+        node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
+        for mount in writable_mounts(version.task):
+            if expand_source(mount.source, version, task, node) == claim.source:
+                found[claim] = mount
+    return found
+
+
+def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:
+    policy = service.spec.backup
+    assert policy is not None
+    target = find_target(view, policy.target)
+    by_volume: dict[str, list[VolumeClaim]] = {}
+    for claim, mount in data_in_use(view, service).items():
+        if not claim.is_directory and not mount.driver_options:
+            by_volume.setdefault(claim.source, []).append(claim)
+    for name, claims in by_volume.items():
+        yield Covered(name, policy, target, service, claims[0], _problem(policy, target, claims))
+
+
+def _problem(policy: BackupPolicy, target: BackupTarget | None, claims: Sequence[VolumeClaim]) -> str:
+    if target is None:
+        return missing_target(policy.target)
+    if target.is_read_only:
+        return f"backup target {target.name} is read-only: run `swarmpy backup target update --writable {target.name}`"
+    if len({claim.node_id for claim in claims}) > 1:
+        nodes = ", ".join(sorted({claim.node_name for claim in claims}))
+        return (
+            f"the replicas have different data under this name (on {nodes}): put {{{{.Task.Slot}}}} in the volume's "
+            "name, or keep the replicas on one node"
+        )
+    return ""

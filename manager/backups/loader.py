@@ -1,0 +1,88 @@
+"""The temporary service that turns a dump back into files. Pure.
+
+A dump can only be loaded by a running database. If that were the service's own task, clients would see an empty and
+then a half-loaded database, and a failure would leave one. So a copy of the task, which has no network, loads the dump
+into the transfer's staging volume and is then stopped. From there on, a dump is restored like any other backup.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.errors import precondition
+from swarmpy.ids import short_id
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.mounts import backed_up_mounts
+from swarmpy.model.network import NONE
+from swarmpy.model.service import Service, version_id
+from swarmpy.model.spec import (
+    NO_RESOURCES,
+    EndpointSpec,
+    Mount,
+    NetworkAttachment,
+    Placement,
+    RestartPolicy,
+    ServiceSpec,
+)
+from swarmpy.model.states import EndpointMode, MountType, RestartCondition, VolumeAffinity
+from swarmpy.model.task import Task
+from swarmpy.model.volume_transfer import VolumeTransfer
+
+
+def loader_name(service_name: str, transfer: VolumeTransfer) -> str:
+    """Users cannot put a dot in a service's name, so this one is not taken."""
+    return f"{service_name}.restore-{short_id(transfer.id)}"
+
+
+def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
+    """Return the spec of one task that can write only to the staging volume, and that nothing can reach."""
+    (volume,), dumped = transfer.volumes, backed_up_mounts(spec.task)
+
+    def isolated(mount: Mount) -> Mount:
+        if mount in dumped:
+            return replace(mount, source=transfer.staging_name(volume))
+        return replace(mount, read_only=True) if mount.source and mount.type is not MountType.TMPFS else mount
+
+    container = spec.task.container
+    task = replace(
+        spec.task,
+        container=replace(container, mounts=tuple(map(isolated, container.mounts)), readiness=None),
+        reservations=NO_RESOURCES,  # the service's own task may still hold them
+        restart=RestartPolicy(condition=RestartCondition.NONE),
+        placement=Placement(constraints=(f"node.id=={transfer.node_id}",), volume_affinity=VolumeAffinity.NONE),
+        networks=(NetworkAttachment(target=NONE),),
+    )
+    name = loader_name(spec.name, transfer)
+    return ServiceSpec(name=name, labels=spec.labels, task=task, endpoint=EndpointSpec(mode=EndpointMode.DNSRR))
+
+
+def create_loader(tx: Transaction, service: Service, transfer: VolumeTransfer, loader_id: str, now: float) -> None:
+    """Store the loader of a service, with that service's registry credentials."""
+    version, spec = (
+        tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version)),
+        loader_spec(service.spec, transfer),
+    )
+    assert version is not None, "a service has its current version"
+    version = replace(version, id=version_id(loader_id, 1), service_id=loader_id, number=1, created_at=now)
+    tx.create(SERVICE_VERSIONS, replace(version, name=spec.name, task=spec.task, ports=()))
+    tx.create(SERVICES, Service(id=loader_id, spec=spec, created_at=now, updated_at=now, spec_revision=tx.revision))
+
+
+def loader_task(view: StoreView, loader_id: str) -> Task | None:
+    """Return the loader's task, or None if it has none yet. Raises if it can no longer load anything."""
+    if view.get(SERVICES, loader_id) is None:
+        raise precondition("the service that loads the dump was removed: restore again")
+    task = min(view.find(TASKS, "service_id", loader_id), key=lambda task: task.created_at, default=None)
+    if task is not None and (task.state.is_stopped or not task.is_wanted):
+        cause = task.error or task.desired_reason or task.message
+        raise precondition(
+            f"the task that loads the dump has ended ({cause}): it must start on an empty volume, without a network"
+        )
+    return task
+
+
+def loader_ids(view: StoreView, transfer: VolumeTransfer) -> set[str]:
+    """Return the ids of a transfer's loaders, including removed ones whose tasks are still stored."""
+    return {one.service_id for one in view.all(SERVICE_VERSIONS) if one.name.endswith(loader_name("", transfer))}

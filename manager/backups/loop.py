@@ -1,0 +1,136 @@
+"""The leader's `backups` loop, which runs the jobs that `plan.py` chooses and stores their outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.aio.cancellation import race
+from swarmpy.clock import WALL_POLL_INTERVAL_S, Clock
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.manager.backups import plan
+from swarmpy.manager.backups.calls import BackupCalls
+from swarmpy.manager.backups.coverage import Covered, coverage
+from swarmpy.manager.backups.targets import unseal_access
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup
+from swarmpy.security.recovery_key import repository_access
+
+MAX_ERROR_LENGTH: Final = 1000
+_log: Final = structlog.get_logger()
+
+
+class BackupRunner:
+    """Keeps a status for everything that is backed up, and runs the backups and trial restores that are due."""
+
+    def __init__(self, store: Store, clock: Clock, calls: BackupCalls) -> None:
+        self._store, self._clock, self._calls = store, clock, calls
+        self._running: dict[asyncio.Task[None], plan.Job] = {}
+        self._job_ended = asyncio.Event()
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            follow = partial(self._follow, group)
+            await keep_watching("backups", self._store, follow, BACKUP_TARGETS, BACKUPS, VOLUME_TRANSFERS)
+
+    async def _follow(self, group: asyncio.TaskGroup, watch: Watch) -> None:
+        # Services, claims and nodes are polled: they change far more often than backups are due.
+        while True:
+            watch.drain()
+            self._job_ended.clear()
+            await self._reconcile(coverage(self._store.view()))
+            view = self._store.view()
+            covered = coverage(view)
+            for task, job in self._running.items():
+                if not task.cancelling() and plan.is_obsolete(view, job, covered):
+                    task.cancel()
+            for job in plan.jobs_to_start(view, covered, list(self._running.values()), self._clock.now()):
+                task = group.create_task(self._run_job(job))
+                self._running[task] = job
+                task.add_done_callback(self._forget)
+            await race(watch.wait(), self._wait_for_job_end(), self._clock.sleep(WALL_POLL_INTERVAL_S))
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        del self._running[task]
+        self._job_ended.set()
+
+    async def _wait_for_job_end(self) -> None:
+        await self._job_ended.wait()
+
+    async def _reconcile(self, covered: Mapping[str, Covered]) -> None:
+        def store_status(tx: Transaction, status_id: str) -> None:
+            stored, desired = tx.get(BACKUPS, status_id), self._desired(tx, status_id, covered)
+            if desired is not None:
+                (tx.update if stored else tx.create)(BACKUPS, replace(desired, updated_at=self._clock.now()))
+            elif stored is not None:
+                tx.delete(BACKUPS, status_id)
+
+        view = self._store.view()
+        ids = sorted({*covered, *(status.id for status in view.all(BACKUPS))})
+        changed = [one for one in ids if self._desired(view, one, covered) != view.get(BACKUPS, one)]
+        await self._store.update_each(changed, store_status)
+
+    def _desired(self, view: StoreView, status_id: str, covered: Mapping[str, Covered]) -> BackupStatus | None:
+        status, now = view.get(BACKUPS, status_id), self._clock.now()
+        if status_id not in covered:
+            return status and plan.retired(status, bool(view.count(BACKUP_TARGETS, "name", status.target)), now)
+        status = plan.reconciled(status, covered[status_id], now)
+        if not any(status_id in job.ids for job in self._running.values()):  # cancelled, or an earlier leader's
+            for work in BackupWork:
+                status = plan.with_work(status, work, running_since=0.0)
+        return status
+
+    async def _run_job(self, job: plan.Job) -> None:
+        started_s, error, saved = self._clock.monotonic(), "", {}
+        statuses = await self._store.update(partial(self._record_start, job))
+        try:
+            saved = await self._perform(job, statuses)
+        except SwarmError as failure:
+            error = failure.message[:MAX_ERROR_LENGTH]
+        duration_s = self._clock.monotonic() - started_s
+        _log.info("backup_job_ended", work=job.work.value, ids=job.ids, seconds=round(duration_s, 1), reason=error)
+
+        def record_end(tx: Transaction) -> None:
+            for before in statuses:
+                status, now = tx.get(BACKUPS, before.id), self._clock.now()
+                if status is None or not status.work(job.work).running_since:
+                    continue  # its settings were changed meanwhile
+                status = plan.ended(status, job.work, before.work(job.work).requested, error, now)
+                if status.id in saved:
+                    status = plan.with_backup(status, saved[status.id], duration_s)
+                tx.update(BACKUPS, replace(status, updated_at=now))
+
+        await self._store.update(record_end)
+
+    def _record_start(self, job: plan.Job, tx: Transaction) -> list[BackupStatus]:
+        now, statuses = self._clock.now(), filter(None, (tx.get(BACKUPS, one) for one in job.ids))
+        return [
+            tx.update(BACKUPS, replace(plan.with_work(one, job.work, running_since=now), updated_at=now))
+            for one in statuses
+        ]
+
+    async def _perform(self, job: plan.Job, statuses: list[BackupStatus]) -> dict[str, SavedBackup]:
+        """Do a job's work, and return the new backups by the ids of their statuses."""
+        policy, target = job.covered[0].policy, job.covered[0].target
+        if job.obstacle or target is None or not statuses:
+            raise precondition(job.obstacle or "the backup settings have changed")
+        access = unseal_access(self._store.view(), target)
+        repositories = [repository_access(access, status.volume) for status in statuses]
+        if job.work is BackupWork.TRIAL:
+            if (point := statuses[0].latest) is not None:
+                await self._calls.verify(job.node_id, repositories[0], point, prune=bool(policy.keep_s))
+            return {}
+        if job.node_id:
+            saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id)
+        else:
+            saved = [await self._calls.save_state(repositories[0], policy.keep_s)]
+        return {status.id: one for status, one in zip(statuses, saved, strict=True)}

@@ -1,0 +1,69 @@
+"""The data of nodes that are lost, and the hosts that have come back with it as new nodes. Pure.
+
+A host that rejoins a restored swarm gets a new node id, so only its volumes show which node it was. They hold later
+writes than any backup, so they are used where it is certain that they are the same volumes:
+
+    the new node has a volume of that name, which is older than the node    or a task has created an empty one
+    it has the lost node's name, or no other node ever had that volume      or it is a copy that was left behind
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from swarmpy.manager.backups.coverage import data_in_use
+from swarmpy.manager.policy.volume_users import active_transfer
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.backup import LostData
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeState
+from swarmpy.model.volume_claim import VolumeClaim
+
+Inventory = Mapping[str, Mapping[str, float]]
+"""For each node's id, the Unix time at which each of its local volumes was created."""
+
+
+def is_lost(node: Node | None) -> bool:
+    """A node that has no boot id has not connected since the swarm was restored."""
+    return node is None or node.state is NodeState.DOWN or not node.boot_id
+
+
+def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
+    """Return each volume and directory that a replica has on a lost node, and how it can be recovered."""
+    claims: dict[tuple[str, str], VolumeClaim] = {}
+    for service in sorted(view.all(SERVICES), key=lambda service: service.name):
+        for claim in data_in_use(view, service):
+            is_wanted = claim.has_data and not claim.is_released and active_transfer(view, claim.source) is None
+            if is_wanted and is_lost(view.get(NODES, claim.node_id)):
+                claims.setdefault((claim.node_id, claim.source), claim)
+    hosts = {claim.node_id: host for claim in claims.values() if (host := _host_with(view, claim, inventory))}
+    found = []
+    for claim in claims.values():
+        host = hosts.get(claim.node_id) if claim.is_directory else _host_with(view, claim, inventory)
+        status = view.get(BACKUPS, claim.source)
+        found.append(
+            LostData(
+                source=claim.source,
+                replica=f"{claim.service}.{claim.slot}",
+                old_node_id=claim.node_id,
+                old_node_name=claim.node_name,
+                node_id=host.id if host else "",
+                node_name=host.name if host else "",
+                has_backups=status is not None and bool(status.target),
+            )
+        )
+    return found
+
+
+def _host_with(view: StoreView, claim: VolumeClaim, inventory: Inventory) -> Node | None:
+    """Return the one new node that has the volume of a lost node, if there is one."""
+    holders = {one.node_id for one in view.all(VOLUME_CLAIMS) if one.source == claim.source}
+    hosts = [
+        node
+        for node_id, volumes in inventory.items()
+        if (node := view.get(NODES, node_id)) is not None and node_id not in holders
+        if volumes.get(claim.source, node.created_at) < node.created_at
+        if node.name == claim.node_name or holders == {claim.node_id}
+    ]
+    return hosts[0] if len(hosts) == 1 else None

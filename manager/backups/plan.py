@@ -1,0 +1,206 @@
+"""The decisions of the `backups` loop: which jobs are due, and what their outcomes do to the stored statuses. Pure.
+
+A job is due until its outcome has been stored. A leader that is replaced meanwhile stores none, so the next one simply
+runs the job again. With `@hourly`, a volume's status develops like this:
+
+    time    event                       next backup   overdue at
+    10:20   the policy is set           11:00         12:00
+    11:00   the backup fails            11:05         12:00
+    11:05   it fails again              11:15         12:00
+    11:15   it succeeds                 12:00         13:00        then a trial restore, and the swarm's state
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.backoff import exponential_s
+from swarmpy.manager.backups.coverage import Covered
+from swarmpy.manager.policy.volume_users import active_transfer
+from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup, WorkStatus
+from swarmpy.model.backup_policy import BackupMode
+from swarmpy.model.schedule import is_too_far_ahead, next_run_after
+from swarmpy.model.spec import Schedule
+from swarmpy.model.states import NodeState, TaskState
+
+MAX_JOBS: Final = 8
+MAX_JOBS_PER_NODE: Final = 2
+TRIAL_INTERVAL_S: Final = 7 * 86400.0
+FIRST_RETRY_S: Final = {BackupWork.BACKUP: 300.0, BackupWork.TRIAL: 3600.0}
+OVERDUE_AFTER_S: Final = 3600.0
+"""How long after its scheduled time a backup may still be missing, in addition to the time that the last one took."""
+FORGET_AFTER_S: Final = 90 * 86400.0
+"""How long the status of a volume outlasts its last backup once no more are scheduled. The backups themselves stay."""
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """One run: a backup of all volumes of a replica or of the swarm's state, or a trial restore of one of those.
+
+    Attributes:
+        task_id: the task that runs the dump command.
+        obstacle: why the job cannot run now. Only a job that a user is waiting for starts anyway, in order to fail.
+    """
+
+    work: BackupWork
+    covered: tuple[Covered, ...]
+    task_id: str = ""
+    obstacle: str = ""
+
+    @property
+    def ids(self) -> tuple[str, ...]:
+        return tuple(one.id for one in self.covered)
+
+    @property
+    def node_id(self) -> str:
+        """Empty for the swarm's state, which the leader handles itself."""
+        claim = self.covered[0].claim
+        return "" if claim is None else claim.node_id
+
+    @property
+    def service_id(self) -> str:
+        service = self.covered[0].service
+        return "" if service is None else service.id
+
+
+def reconciled(status: BackupStatus | None, covered: Covered, now: float) -> BackupStatus:
+    """Return a status that agrees with the present settings."""
+    status = status or BackupStatus(id=covered.id)
+    service, claim, schedule = covered.service, covered.claim, Schedule(cron=covered.policy.schedule)
+    target = "" if covered.target is None else covered.target.name
+    if target != status.target:
+        status = replace(_unscheduled(status), target=target, latest=None)
+    if schedule.cron != status.schedule or is_too_far_ahead(schedule, status.backup.next_at, now):
+        next_at = now if claim is None else next_run_after(schedule, now)
+        backup = replace(status.backup, next_at=next_at)
+        status = replace(status, schedule=schedule.cron, backup=backup, overdue_at=next_at + OVERDUE_AFTER_S)
+    if service is not None and claim is not None:
+        status = replace(status, volume=claim.source, service=service.name, stack=service.stack, node=claim.node_name)
+    return replace(status, problem=covered.problem)
+
+
+def retired(status: BackupStatus, has_target: bool, now: float) -> BackupStatus | None:
+    """Return the status of something that is no longer backed up, or None if it is of no further use."""
+    is_useful = has_target and status.latest is not None and now < status.latest.created_at + FORGET_AFTER_S
+    return _unscheduled(status) if is_useful else None
+
+
+def _unscheduled(status: BackupStatus) -> BackupStatus:
+    backup, trial = (WorkStatus(requested=one.requested, served=one.requested) for one in (status.backup, status.trial))
+    return replace(status, schedule="", problem="", retention_error="", overdue_at=0.0, backup=backup, trial=trial)
+
+
+def with_work(status: BackupStatus, work: BackupWork, **fields: float | str) -> BackupStatus:
+    return replace(status, **{work.value: replace(status.work(work), **fields)})
+
+
+def ended(status: BackupStatus, work: BackupWork, served: int, error: str, now: float) -> BackupStatus:
+    """Return a status after a run. A failed run is retried with backoff, but not later than the next regular one."""
+    failures = status.work(work).failures + 1 if error else 0
+    is_backup = work is BackupWork.BACKUP
+    next_at = next_run_after(Schedule(cron=status.schedule), now) if is_backup else now + TRIAL_INTERVAL_S
+    if error:
+        next_at = now + exponential_s(failures - 1, base_s=FIRST_RETRY_S[work], cap_s=next_at - now)
+    return with_work(
+        status, work, served=served, next_at=next_at, running_since=0.0, ended_at=now, error=error, failures=failures
+    )
+
+
+def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> BackupStatus:
+    """Return a status with the result of a backup, given the status that `ended` has returned."""
+    overdue_at = status.backup.next_at + duration_s + OVERDUE_AFTER_S
+    return replace(status, latest=saved.point, retention_error=saved.retention_error, overdue_at=overdue_at)
+
+
+def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered]) -> bool:
+    """Return whether to cancel a running job, because its settings have changed or its data is being replaced."""
+
+    def settings(one: Covered | None) -> object:
+        return one and (one.policy, one.target, one.problem, one.claim and one.claim.node_id)
+
+    return any(settings(one) != settings(covered.get(one.id)) or active_transfer(view, one.id) for one in job.covered)
+
+
+def jobs_to_start(view: StoreView, covered: Mapping[str, Covered], running: Collection[Job], now: float) -> list[Job]:
+    """Return the due jobs for which there is capacity: requested ones first, then those that have waited longest.
+
+    A service has one job at a time, so that the members of a quorum are never paused together.
+    """
+    due = sorted(_due_jobs(view, covered, now), key=lambda job: _rank(view, job))
+    jobs = list(running)
+    for job in due:
+        per_node = Counter(other.node_id for other in jobs)
+        has_capacity = len(jobs) < MAX_JOBS and per_node[job.node_id] < MAX_JOBS_PER_NODE
+        is_busy = any(
+            set(job.ids) & set(other.ids) or (job.service_id and job.service_id == other.service_id) for other in jobs
+        )
+        if has_capacity and not is_busy:
+            jobs.append(job)
+    return jobs[len(running) :]
+
+
+def _rank(view: StoreView, job: Job) -> tuple[bool, bool, float]:
+    works = [_status(view, one).work(job.work) for one in job.covered]
+    return not any(one.is_requested for one in works), job.work is BackupWork.TRIAL, min(one.next_at for one in works)
+
+
+def _due_jobs(view: StoreView, covered: Mapping[str, Covered], now: float) -> Iterator[Job]:
+    groups: dict[object, list[Covered]] = {}
+    for one in covered.values():
+        if not one.problem and view.get(BACKUPS, one.id) is not None:
+            replica = one.claim and (one.claim.service, one.claim.slot, one.claim.node_id)
+            groups.setdefault(replica or one.id, []).append(one)
+    for group in groups.values():
+        if any(active_transfer(view, one.id) for one in group):
+            continue
+        jobs = [_job(view, BackupWork.BACKUP, group)]
+        jobs += (_job(view, BackupWork.TRIAL, [one]) for one in group if _status(view, one).latest is not None)
+        for job in jobs:
+            works = [_status(view, one).work(job.work) for one in job.covered]
+            is_scheduled = any(one.next_at <= now for one in works) or _follows_volumes(view, job, now)
+            if any(one.is_requested for one in works) or (is_scheduled and not job.obstacle):
+                yield job
+
+
+def _follows_volumes(view: StoreView, job: Job, now: float) -> bool:
+    """Return whether to save the swarm's state because a round of volume backups has ended since it was last saved."""
+    if job.node_id or job.work is not BackupWork.BACKUP:
+        return False
+    state = _status(view, job.covered[0])
+    volumes = [one for one in view.all(BACKUPS) if one.volume and one.target == state.target]
+    if state.backup.error or state.latest is None:
+        return False
+    saved_at = state.latest.created_at
+    is_behind = any(saved_at < one.backup.ended_at <= now and not one.backup.error for one in volumes)
+    is_round_over = not any(one.backup.running_since for one in volumes)
+    return is_behind and (is_round_over or now >= state.backup.ended_at + OVERDUE_AFTER_S)
+
+
+def _job(view: StoreView, work: BackupWork, group: list[Covered]) -> Job:
+    service, claim = group[0].service, group[0].claim
+    if service is None or claim is None:
+        return Job(work, tuple(group))
+    node = view.get(NODES, claim.node_id)
+    if node is None or node.state is NodeState.DOWN:
+        obstacle = f"node {claim.node_name}, which has the data, is down or removed: see `swarmpy alert issues`"
+        return Job(work, tuple(group), obstacle=obstacle)
+    if work is BackupWork.TRIAL or group[0].policy.mode is not BackupMode.DUMP:
+        return Job(work, tuple(group))
+    for task in view.find(TASKS, "place", f"{service.id}/{claim.slot}"):
+        if task.state is TaskState.RUNNING and task.is_wanted and task.node_id == node.id:
+            return Job(work, tuple(group), task_id=task.id)
+    obstacle = f"{service.name}.{claim.slot} has no running task for the dump: see `swarmpy service ps {service.name}`"
+    return Job(work, tuple(group), obstacle=obstacle)
+
+
+def _status(view: StoreView, covered: Covered) -> BackupStatus:
+    status = view.get(BACKUPS, covered.id)
+    assert status is not None, "only what has a status is planned"
+    return status

@@ -1,0 +1,98 @@
+"""Backups as the source of a volume transfer, which then stops the tasks, swaps the data and starts them again."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.backups import loader
+from swarmpy.manager.backups.calls import BackupCalls
+from swarmpy.manager.backups.targets import unseal_access
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.backup import RestoredBackup
+from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.model.states import NodeState
+from swarmpy.model.volume_transfer import VolumeTransfer, staging_labels
+from swarmpy.security.recovery_key import repository_access
+
+LOADER_START_TIMEOUT_S: Final = 600.0
+"""How long the task that loads a dump may take to become healthy, including the pull of its image."""
+POLL_INTERVAL_S: Final = 0.25
+
+
+class BackupSource:
+    """Fills the staging volumes of a restore. Each attempt starts from empty ones."""
+
+    def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes, calls: BackupCalls) -> None:
+        self._store, self._clock, self._random_bytes, self._calls = store, clock, random_bytes, calls
+
+    async def stage(self, transfer: VolumeTransfer) -> None:
+        await self._stop_loaders(transfer)
+        for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
+            staging, repository = transfer.staging_name(volume), self._repository(backup)
+            await self._calls.create_empty(transfer.node_id, staging, staging_labels(backup.labels, transfer.id))
+            if backup.point.is_stream:
+                await self._load_dump(transfer, backup, repository)
+            else:
+                await self._calls.restore_files(transfer.node_id, repository, backup.point, staging)
+
+    async def finish(self, transfer: VolumeTransfer) -> None:
+        """A backup does not change, so there is nothing to add."""
+
+    async def discard(self, transfer: VolumeTransfer) -> None:
+        await self._stop_loaders(transfer)
+
+    def _repository(self, backup: RestoredBackup) -> RepositoryAccess:
+        view = self._store.view()
+        if (target := view.get(BACKUP_TARGETS, backup.target_id)) is None:
+            raise precondition("the backup target was removed: add it again")
+        return repository_access(unseal_access(view, target), backup.volume)
+
+    async def _load_dump(self, transfer: VolumeTransfer, backup: RestoredBackup, repository: RepositoryAccess) -> None:
+        loader_id = new_id(self._random_bytes)
+        command = await self._store.update(partial(self._create_loader, transfer, backup, loader_id))
+        task_id = await self._wait_until_healthy(loader_id)
+        await self._calls.load_dump(transfer.node_id, repository, backup.point, task_id, command)
+        loader.loader_task(self._store.view(), loader_id)  # a database that has crashed may have lost the last rows
+        await self._stop_loaders(transfer)
+
+    def _create_loader(
+        self, transfer: VolumeTransfer, backup: RestoredBackup, loader_id: str, tx: Transaction
+    ) -> tuple[str, ...]:
+        """Return the command that loads the dump."""
+        service = tx.get(SERVICES, backup.service_id)
+        if service is None or service.spec.backup is None or not service.spec.backup.restore_command:
+            raise precondition("the service or its restore command was removed: deploy it again")
+        loader.create_loader(tx, service, transfer, loader_id, self._clock.now())
+        return service.spec.backup.restore_command
+
+    async def _wait_until_healthy(self, loader_id: str) -> str:
+        deadline_s = self._clock.monotonic() + LOADER_START_TIMEOUT_S
+        while (task := loader.loader_task(self._store.view(), loader_id)) is None or not task.ready:
+            if self._clock.monotonic() >= deadline_s:
+                cause = (
+                    task and (task.pending_reason or task.not_ready_reason or task.message)
+                ) or "it has not started"
+                raise precondition(f"the task that loads the dump did not become healthy in time: {cause}")
+            await self._clock.sleep(POLL_INTERVAL_S)
+        return task.id
+
+    async def _stop_loaders(self, transfer: VolumeTransfer) -> None:
+        """Remove the transfer's loaders, and wait for their tasks, which get their grace period to write everything."""
+        ids = loader.loader_ids(self._store.view(), transfer)
+
+        def remove(tx: Transaction, loader_id: str) -> None:
+            if tx.get(SERVICES, loader_id) is not None:
+                tx.delete(SERVICES, loader_id)
+
+        await self._store.update_each(sorted(ids), remove)
+        while any(task.occupies_node for one in ids for task in self._store.view().find(TASKS, "service_id", one)):
+            node = self._store.view().get(NODES, transfer.node_id)
+            if node is None or node.state is NodeState.DOWN:
+                raise SwarmError(Code.UNAVAILABLE, f"node {transfer.node_name} is down: restore to another node")
+            await self._clock.sleep(POLL_INTERVAL_S)

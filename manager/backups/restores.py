@@ -1,0 +1,117 @@
+"""The volume transfer that a restore needs, and the use of a rejoined host's data without one. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.errors import precondition
+from swarmpy.manager.backups.lost_data import is_lost
+from swarmpy.manager.policy.volume_users import current_claims, data_nodes, volume_users
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.transfers import claims, requests
+from swarmpy.model.backup import LostData, RestoredBackup
+from swarmpy.model.mounts import backed_up_mounts
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service
+from swarmpy.model.states import TaskState
+from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
+
+
+def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBackup], new_name: str) -> VolumeTransfer:
+    """Return the transfer that restores some backups, still without the node that gets the data."""
+    if new_name and (holders := data_nodes(view, new_name)):
+        node = requests.node_name(view, holders[0])
+        raise precondition(f"volume {new_name} already has data, on node {node}: choose a name that is not in use")
+    if len(backups) > 1 and any(backup.point.is_stream for backup in backups):
+        raise precondition("a dump is restored on its own: run the command for one volume at a time")
+    volumes = tuple(new_name or backup.volume for backup in backups)
+    old_nodes = sorted({node_id for volume in volumes for node_id in data_nodes(view, volume)})
+    if len(old_nodes) > 1:
+        names = ", ".join(sorted(requests.node_name(view, node_id) for node_id in old_nodes))
+        raise precondition(f"the data is on several nodes ({names}): restore the volumes of one replica at a time")
+    return VolumeTransfer(
+        id=transfer_id,
+        kind=TransferKind.RESTORE,
+        volumes=volumes,
+        old_node_id=next(iter(old_nodes), ""),
+        backups=tuple(_completed(view, backup, volume) for backup, volume in zip(backups, volumes, strict=True)),
+    )
+
+
+def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
+    """Return the node that has the volumes which were backed up; empty if there is none, or it is lost."""
+    nodes = data_nodes(view, transfer.backups[0].volume)
+    return nodes[0] if nodes and not is_lost(view.get(NODES, nodes[0])) else ""
+
+
+def crowding(view: StoreView, transfer: VolumeTransfer, node: Node) -> tuple[int, ...]:
+    """Return a node's rank as a destination, lowest first: replicas of a service should not end up together."""
+    incoming = (one for one in view.all(VOLUME_TRANSFERS) if one.node_id == node.id and not one.has_ended)
+    volumes = {volume for one in incoming for volume in one.volumes}
+    volumes |= {claim.source for claim in view.find(VOLUME_CLAIMS, "node_id", node.id) if claim.has_data}
+    services = {claim.service for claim in current_claims(view, transfer.volumes)}
+    own = {claim.source for name in services for claim in view.find(VOLUME_CLAIMS, "service", name)}
+    return is_lost(node), len(volumes & own), len(volumes)
+
+
+def check_replicas_stay_whole(view: StoreView, transfer: VolumeTransfer) -> None:
+    """Raise if a replica would follow one volume to another node, and start there without another that has a backup."""
+    together = (
+        () if transfer.is_in_place else requests.volumes_used_with(view, transfer.volumes[0], transfer.old_node_id)
+    )
+    is_stranded = is_lost(view.get(NODES, transfer.old_node_id))
+    for volume in sorted(set(together) - set(transfer.volumes)):
+        if (status := view.get(BACKUPS, volume)) is not None and status.latest is not None:
+            raise precondition(f"the replica also writes to volume {volume}: name all of its volumes")
+        if not is_stranded:
+            raise precondition(f"the replica also writes to volume {volume}, which has no backup: restore in place")
+
+
+def adopt(tx: Transaction, found: Sequence[LostData]) -> None:
+    """Send replicas to the rejoined hosts that have their data. Their tasks on the lost nodes are given up."""
+    for lost in found:
+        node = tx.get(NODES, lost.node_id)
+        assert node is not None, "it was found in this transaction"
+        slots = {
+            (one.service, one.slot) for one in current_claims(tx, (lost.source,)) if one.node_id == lost.old_node_id
+        }
+        claims.repoint(tx, (lost.source,), lost.old_node_id, node)
+        for name, slot in sorted(slots):
+            for service in tx.find(SERVICES, "name", name):
+                for task in list(tx.find(TASKS, "place", f"{service.id}/{slot}")):
+                    if task.is_wanted and task.node_id == lost.old_node_id:
+                        reason = f"its data is now on node {node.name}"
+                        tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
+
+
+def _completed(view: StoreView, backup: RestoredBackup, volume: str) -> RestoredBackup:
+    """Return a backup with what is taken from its service: the volume's labels, and the way to load a dump."""
+    services = _services(view, (volume, backup.volume))
+    mounts = (mount for service in services for mount in backed_up_mounts(service.spec.task))
+    labels = next((mount.labels for mount in mounts if mount.source == volume or "{{" in mount.source), {})
+    loader = next((one for one in services if one.spec.backup and one.spec.backup.restore_command), None)
+    if backup.point.is_stream and loader is None:
+        raise precondition(
+            f"backup {backup.point.short_id} is a dump, which needs a service with volume {volume} and a restore "
+            "command: deploy it first, with no replicas"
+        )
+    return replace(backup, labels=labels, service_id=loader.id if loader and backup.point.is_stream else "")
+
+
+def _services(view: StoreView, volumes: Sequence[str]) -> list[Service]:
+    """Return the services that write to the volumes, running or not, in the order of the volumes."""
+    found = []
+    for volume in volumes:
+        names = {claim.service for claim in current_claims(view, (volume,))}
+        names |= {user.version.name.casefold() for user in volume_users(view, (volume,))}
+        found += [
+            service
+            for service in view.all(SERVICES)
+            if service.name.casefold() in names
+            or any(mount.source == volume for mount in backed_up_mounts(service.spec.task))
+        ]
+    return found

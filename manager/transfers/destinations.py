@@ -1,0 +1,58 @@
+"""The choice of a transfer's node: one to which the scheduler would let the replicas follow their data. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.errors import precondition
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.transfers import requests
+from swarmpy.manager.transfers.claims import affected_users
+from swarmpy.model.node import Node
+from swarmpy.model.service import ServiceVersion
+from swarmpy.model.verdict import NodeVerdict
+from swarmpy.model.volume_transfer import VolumeTransfer
+
+
+class Destinations:
+    """`explain` returns the scheduler's verdict on each node for the next task of a service version."""
+
+    def __init__(self, explain: Callable[[ServiceVersion], Sequence[NodeVerdict]]) -> None:
+        self._explain = explain
+
+    def choose(
+        self, view: StoreView, transfer: VolumeTransfer, node_id: str, rank: Callable[[Node], tuple[int, ...]]
+    ) -> VolumeTransfer:
+        """Return a transfer with its node. Raises FAILED_PRECONDITION if it cannot go there, or to any node.
+
+        Args:
+            node_id: empty for the possible node with the lowest `rank`, other than the old one.
+        """
+        transfer = requests.check(view, replace(transfer, node_id=node_id or self._best_node(view, transfer, rank)))
+        if not transfer.is_in_place and (problem := self._scheduling_problem(view, transfer)):
+            raise precondition(f"cannot {transfer.kind} volume {transfer.name} to node {transfer.node_name}: {problem}")
+        return transfer
+
+    def _best_node(self, view: StoreView, transfer: VolumeTransfer, rank: Callable[[Node], tuple[int, ...]]) -> str:
+        problems = []
+        others = (node for node in view.all(NODES) if node.id != transfer.old_node_id)
+        for node in sorted(others, key=lambda node: (rank(node), node.name)):
+            candidate = requests.with_node_names(view, replace(transfer, node_id=node.id))
+            if not (problem := requests.obstacle(view, candidate) or self._scheduling_problem(view, candidate)):
+                return node.id
+            problems.append(f"{node.name}: {problem}")
+        causes = "; ".join(problems[:3]) or "the swarm has no other node"
+        raise precondition(f"no node can take volume {transfer.name} ({causes})")
+
+    def _scheduling_problem(self, view: StoreView, transfer: VolumeTransfer) -> str:
+        """Return why the scheduler would not assign a replica to the node; empty if it would. Jobs finish first."""
+        users = affected_users(view, transfer)
+        versions = {version.id: version for task, version in users if task.is_wanted and not task.iteration}
+        for version in versions.values():
+            for verdict in self._explain(version):
+                if verdict.node_id == transfer.node_id and verdict.obstacles:
+                    return f"{version.name} cannot run there ({verdict.obstacles[0]})"
+        return ""

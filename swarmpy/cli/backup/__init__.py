@@ -1,0 +1,1 @@
+"""`swarmpy backup`: backups of volumes and of the swarm's state, and their targets."""

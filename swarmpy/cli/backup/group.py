@@ -1,0 +1,145 @@
+"""`swarmpy backup`: lists backups, and starts backups and trial restores by hand."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from swarmpy import units
+from swarmpy.cli.backup.target import target
+from swarmpy.cli.batch import collect_each_async
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.lazy import CommandGroup
+from swarmpy.cli.output.formats import list_options, show_list
+from swarmpy.cli.session import Session
+from swarmpy.docker_json.timestamps import format_ago, format_timestamp
+from swarmpy.errors import precondition
+from swarmpy.model.backup import BackupPoint, BackupStatus, BackupWork
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+STATUS_COLUMNS: Final = {
+    "VOLUME": "Volume",
+    "SERVICE": "Service",
+    "NODE": "Node",
+    "TARGET": "Target",
+    "SCHEDULE": "Schedule",
+    "LAST BACKUP": "LastBackup",
+    "SIZE": "Size",
+    "VERIFIED": "Verified",
+    "STATUS": "Status",
+}
+POINT_COLUMNS: Final = {"ID": "ID", "TIME": "Time", "AGE": "Age", "SIZE": "Size", "TYPE": "Type", "NODE": "Node"}
+
+_detach_option: Final = click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting.")
+
+
+@click.group(cls=CommandGroup)
+def backup() -> None:
+    """Back up volumes and the swarm's state.
+
+    A service's backups are set with its --backup-* flags. `volume restore` and `swarm restore` bring data back.
+    """
+
+
+backup.add_command(target)
+
+
+@backup.command()
+@list_options
+@click.option("--swarm", "of_swarm", is_flag=True, help="List the backups of the swarm's state.")
+@click.option("--target", "target_name", default="", metavar="NAME", help="List the backups in this target.")
+@click.argument("volume", metavar="[VOLUME]", default="")
+@click.pass_obj
+def ls(session: Session, format_: str, quiet: bool, of_swarm: bool, target_name: str, volume: str) -> None:
+    """Show which volumes have backups and which have none, or list the backups of VOLUME."""
+    if (volume and of_swarm) or (target_name and not (volume or of_swarm)):
+        raise usage_error("specify either a volume or --swarm")
+    if volume or of_swarm:
+        points = session.run(lambda client: client.backups.points(volume, target=target_name))
+        rows = [_point_row(point, volume, session.now()) for point in reversed(points)]
+        show_list(session, POINT_COLUMNS, rows, format_=format_, quiet=quiet)
+        return
+    statuses = session.run(lambda client: client.backups.list())
+    rows = [_status_row(status, session.now()) for status in statuses]
+    show_list(session, STATUS_COLUMNS, rows, format_=format_, quiet=quiet, key="Volume")
+    for status in statuses:
+        if status.error:
+            session.warn(f"{status.label}: {status.error}")
+
+
+@backup.command()
+@_detach_option
+@click.argument("services", metavar="[SERVICE...]", nargs=-1)
+@click.pass_obj
+def run(session: Session, detach: bool, services: Sequence[str]) -> int:
+    """Back up the volumes of services now. Without arguments, back up all of them, and then the swarm's state."""
+    return session.run(lambda client: _run_all(session, client, services, BackupWork.BACKUP, detach=detach))
+
+
+@backup.command()
+@_detach_option
+@click.argument("services", metavar="[SERVICE...]", nargs=-1)
+@click.pass_obj
+def verify(session: Session, detach: bool, services: Sequence[str]) -> int:
+    """Make a trial restore of the latest backups of services. Without arguments, do that for everything."""
+    return session.run(lambda client: _run_all(session, client, services, BackupWork.TRIAL, detach=detach))
+
+
+async def _run_all(session: Session, client: Client, services: Sequence[str], work: BackupWork, *, detach: bool) -> int:
+    rounds = [services]
+    if not services:
+        scheduled = [status for status in await client.backups.list() if status.schedule]
+        if not scheduled:
+            raise precondition("no backups are set up: see `swarmpy backup target add --help`")
+        names = {status.service for status in scheduled}
+        rounds = [sorted(names - {""}), [""] if "" in names else []]  # the state comes last
+    exit_status = 0
+    for refs in rounds:
+        started, failed = await collect_each_async(session, client, refs, lambda c, ref: c.backups.start(ref, work))
+        exit_status |= failed
+        for _, statuses in () if detach else started:
+            for status in await client.backups.wait(statuses, work):
+                exit_status |= _report(session, status, work)
+    return exit_status
+
+
+def _report(session: Session, status: BackupStatus, work: BackupWork) -> int:
+    if (error := status.work(work).error) or status.latest is None:
+        session.warn(f"Error: the {work.label} of {status.label} failed: {error}")
+        return 1
+    verb, size = "Backed up" if work is BackupWork.BACKUP else "Verified", units.human_bytes(status.latest.size_bytes)
+    session.echo(f"{verb} {status.label}: backup {status.latest.short_id} in {status.target} ({size})")
+    if status.retention_error and work is BackupWork.BACKUP:
+        session.warn(f"Warning: expired backups were not deleted: {status.retention_error}")
+    return 0
+
+
+def _status_row(status: BackupStatus, now: float) -> dict[str, Any]:
+    latest, trial = status.latest, status.trial
+    return {
+        "Volume": status.name,
+        "Service": status.service,
+        "Node": status.node,
+        "Target": status.target,
+        "Schedule": status.schedule,
+        "LastBackup": format_ago(latest.created_at, now) if latest else "",
+        "Size": units.human_bytes(latest.size_bytes) if latest else "",
+        "Verified": format_ago(trial.ended_at, now) if trial.ended_at and not trial.error else "",
+        "Status": status.state(now).value,
+        "Error": status.error,
+    }
+
+
+def _point_row(point: BackupPoint, volume: str, now: float) -> dict[str, Any]:
+    return {
+        "ID": point.short_id,
+        "Time": format_timestamp(int(point.created_at)),
+        "Age": format_ago(point.created_at, now),
+        "Size": units.human_bytes(point.size_bytes),
+        "Type": "state" if not volume else "dump" if point.is_stream else "files",
+        "Node": point.node,
+    }

@@ -1,0 +1,136 @@
+"""`swarmpy swarm restore`: rebuilds a swarm from a backup target, and then the volumes of its lost nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from swarmpy.cli.backup.credentials import CREDENTIAL_FLAGS, RECOVERY_KEY_FLAG, read_credentials, read_recovery_key
+from swarmpy.cli.batch import confirm
+from swarmpy.cli.flags.flag import Flag, add_flags
+from swarmpy.cli.flags.times import parse_time_flag
+from swarmpy.cli.flags.values import FlagValues, usage_error
+from swarmpy.cli.session import Session
+from swarmpy.cli.swarm.snapshot import RESTORE_FLAGS, print_recovery_notes
+from swarmpy.cli.volume.restore import announce
+from swarmpy.cli.volume.transfers import follow
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.backup import LostData
+from swarmpy.model.backup_target import TargetAccess, check_credentials
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+_VOLUME_FLAGS: Final = (
+    Flag("volumes", "", "Recover the volumes of all nodes that are down, once new nodes have joined"),
+    Flag("yes", "", "With --volumes, do not prompt for confirmation", short="y"),
+    Flag("at", "TIME", "Use the last backups before this time (RFC 3339), or this long ago, such as 2h"),
+)
+FLAGS: Final = (
+    *_VOLUME_FLAGS,
+    Flag("read-only", "", "Make no new backups, as in a drill while the original swarm is running"),
+    RECOVERY_KEY_FLAG,
+    *CREDENTIAL_FLAGS,
+    *RESTORE_FLAGS,
+)
+
+
+@click.command()
+@add_flags(FLAGS)
+@click.argument("url", metavar="[URL]", default="")
+@click.pass_obj
+def restore(session: Session, /, url: str, **values: Any) -> int:
+    """Rebuild a lost swarm from a backup target, with this node as its only manager.
+
+    URL and the credentials are those of `backup target add`. The command asks for the recovery key. Replicas with data
+    wait until you have joined the other nodes and run `swarm restore --volumes`.
+    """
+    flags = FlagValues(values, FLAGS)
+    at = parse_time_flag("at", text, session.now()) if (text := flags.text("at")) else 0.0
+    if flags.enabled("volumes") == bool(url):
+        raise usage_error("specify either the URL of a backup target or --volumes")
+    if url:
+        _restore_state(session, url.rstrip("/"), flags, at)
+        return 0
+    if flags.any_except(flag.name for flag in _VOLUME_FLAGS):
+        raise usage_error("--volumes takes only --at and --yes")
+    lost = session.run(lambda client: client.backups.lost_data())
+    if not lost:
+        session.echo("No replica has its data on a node that is down.")
+        return 0
+    summary = "\n".join(map(_describe, lost))
+    if flags.enabled("yes"):
+        session.echo(summary)
+    elif not confirm(session, f"{summary}\nA restore discards the writes since its backup, even if the node returns."):
+        return 1
+    return session.run(lambda client: _restore_volumes(session, client, lost, at))
+
+
+def _restore_state(session: Session, url: str, flags: FlagValues, at: float) -> None:
+    session.require_one_host("`swarmpy swarm restore`")
+    credentials = read_credentials(url, flags, session.environ)
+    check_credentials(url, credentials)
+    if session.run(lambda client: client.node.info()).cluster_id:
+        raise precondition("this node is part of a swarm: use another node, or run `swarmpy swarm leave` first")
+    key = read_recovery_key(session, flags.text("recovery-key-file") or "-")
+    access = TargetAccess(url=url, credentials=credentials, recovery_key=key)
+    advertise, listen = flags.text("advertise-addr") or "", flags.text("listen-addr") or ""
+
+    async def work(client: Client) -> None:
+        chunks = await client.node_backups.fetch_state(access, at)
+        restored = await client.node.restore(lambda: chunks, advertise_addr=advertise, listen_addr=listen)
+        session.echo(f"Swarm restored: current node ({restored.node_id}) is now its manager, at {restored.addr}.\n")
+        print_recovery_notes(session, restored.kept)
+        await _reopen_target(session, client, access, read_only=flags.enabled("read-only"))
+
+    session.run(work)
+    session.echo("Next, join the other nodes, and then run `swarmpy swarm restore --volumes`.")
+
+
+async def _reopen_target(session: Session, client: Client, access: TargetAccess, *, read_only: bool) -> None:
+    """Store the URL and the credentials that have just worked, since those in the snapshot may be outdated."""
+    targets = await client.backups.targets()
+    for target in [one for one in targets if one.url == access.url or len(targets) == 1]:
+        await client.backups.update_target(
+            target.id, url=access.url, credentials=access.credentials, read_only=read_only
+        )
+        session.echo(f"\nBackup target {target.name} {'stays read-only' if read_only else 'is writable again'}.")
+
+
+async def _restore_volumes(session: Session, client: Client, lost: Sequence[LostData], at: float) -> int:
+    """Start all restores before waiting for any, since one service may not become ready without another."""
+    for node_id in sorted({one.node_id for one in lost} - {""}):
+        await client.backups.adopt(node_id)
+    by_replica: dict[str, list[str]] = {}
+    for one in lost:
+        if one.has_backups and not one.node_id:
+            by_replica.setdefault(one.replica, []).append(one.source)
+    transfers, errors = [], []
+    for volumes in by_replica.values():
+        try:
+            transfers.append(await client.backups.restore(volumes, at=at))
+            announce(session, transfers[-1])
+        except SwarmError as error:
+            errors.append(error.message)
+    for transfer in transfers:
+        try:
+            await follow(session, client, transfer)
+        except SwarmError as error:
+            errors.append(error.message)
+    missing = (one for one in lost if not one.has_backups and not one.node_id)
+    errors += (
+        f"{one.source} has no backup: `swarmpy service release {one.replica}` starts without it" for one in missing
+    )
+    for message in errors:
+        session.warn(f"Error: {message}")
+    return 1 if errors else 0
+
+
+def _describe(lost: LostData) -> str:
+    if lost.node_id:
+        action = f"use the data on node {lost.node_name}, which has rejoined"
+    else:
+        action = "restore from its backup" if lost.has_backups else "no backup"
+    return f"{lost.source} ({lost.replica}, was on node {lost.old_node_name}): {action}"

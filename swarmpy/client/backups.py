@@ -1,0 +1,207 @@
+"""Client calls for backups and their targets, and for one node's part in them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.api.v1 import backups_pb2 as pb
+from swarmpy.api.v1 import restores_pb2
+from swarmpy.client.call import Caller
+from swarmpy.errors import precondition
+from swarmpy.model.backup import BackupPoint, BackupStatus, BackupWork, LostData, SavedBackup
+from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.backup_target import (
+    BackupTarget,
+    RepositoryAccess,
+    TargetAccess,
+    TargetCredentials,
+    check_credentials,
+)
+from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.security.recovery_key import new_recovery_key, repository_access
+
+if TYPE_CHECKING:
+    from swarmpy.api.v1.backups_pb2_grpc import BackupsAsyncStub, NodeBackupsAsyncStub  # only in the type stubs
+    from swarmpy.api.v1.restores_pb2_grpc import RestoresAsyncStub
+
+TARGET_TIMEOUT_S: Final = 260.0
+"""The timeout of calls for which the leader contacts a target. It is longer than the leader's own two attempts."""
+_WORK_TIMEOUT_S: Final = 86400.0
+_POLL_INTERVAL_S: Final = 0.25
+_NO_CREDENTIALS: Final = TargetCredentials()
+
+
+class Backups:
+    """Backups of volumes and of the swarm's state, and the targets that store them (`client.backups`)."""
+
+    def __init__(self, stub: BackupsAsyncStub, restores: RestoresAsyncStub, call: Caller) -> None:
+        self._stub = stub
+        self._restores = restores
+        self._call = call
+
+    async def add_target(
+        self,
+        name: str,
+        url: str,
+        credentials: TargetCredentials = _NO_CREDENTIALS,
+        *,
+        recovery_key: str = "",
+        read_only: bool = False,
+    ) -> str:
+        """Add a target and return its recovery key, which cannot be read back.
+
+        Args:
+            recovery_key: that of the backups which are already there; empty to generate one.
+            read_only: only restore from it.
+        """
+        check_credentials(url, credentials)
+        key = recovery_key or new_recovery_key(self._call.random_bytes)
+        request = pb.AddTargetRequest(request_id=self._call.request_id(), name=name, is_read_only=read_only)
+        fill(request.access, TargetAccess(url=url, credentials=credentials, recovery_key=key))
+        await self._call(self._stub.AddTarget, request, TARGET_TIMEOUT_S)
+        return key
+
+    async def update_target(
+        self,
+        ref: str,
+        *,
+        url: str = "",
+        credentials: TargetCredentials = _NO_CREDENTIALS,
+        read_only: bool | None = None,
+    ) -> None:
+        """Change a target, if it can be opened with the new settings. What is not given stays as it is."""
+        request = pb.UpdateTargetRequest(request_id=self._call.request_id(), ref=ref, url=url, is_read_only=read_only)
+        fill(request.credentials, credentials)
+        await self._call(self._stub.UpdateTarget, request, TARGET_TIMEOUT_S)
+
+    async def remove_target(self, ref: str, *, force: bool = False, timeout_s: float | None = None) -> None:
+        """Remove a target from the swarm, with `force` even if services use it. Its backups are not deleted."""
+        request = pb.RemoveTargetRequest(request_id=self._call.request_id(), ref=ref, force=force)
+        await self._call(self._stub.RemoveTarget, request, timeout_s)
+
+    async def targets(self, *, timeout_s: float | None = None) -> Sequence[BackupTarget]:
+        """Return the targets, oldest first."""
+        response = await self._call(self._stub.ListTargets, pb.ListTargetsRequest(), timeout_s)
+        return [from_proto(one, BackupTarget) for one in response.targets]
+
+    async def list(self, *, timeout_s: float | None = None) -> Sequence[BackupStatus]:
+        """Return the status of each volume's backups, also for services' volumes and directories that have none."""
+        response = await self._call(self._stub.ListBackups, pb.ListBackupsRequest(), timeout_s)
+        return [from_proto(one, BackupStatus) for one in response.backups]
+
+    async def points(self, volume: str = "", *, target: str = "") -> Sequence[BackupPoint]:
+        """Return the backups of a volume, or by default of the swarm's state, oldest first."""
+        request = pb.ListPointsRequest(volume=volume, target=target)
+        response = await self._call(self._stub.ListPoints, request, TARGET_TIMEOUT_S)
+        return [from_proto(one, BackupPoint) for one in response.points]
+
+    async def start(self, service: str = "", work: BackupWork = BackupWork.BACKUP) -> Sequence[BackupStatus]:
+        """Request a backup or a trial restore of a service's volumes, or by default of the swarm's state."""
+        request = pb.RunBackupsRequest(request_id=self._call.request_id(), ref=service, work=work)
+        return [from_proto(one, BackupStatus) for one in (await self._call(self._stub.RunBackups, request)).backups]
+
+    async def wait(
+        self, started: Sequence[BackupStatus], work: BackupWork = BackupWork.BACKUP
+    ) -> Sequence[BackupStatus]:
+        """Wait for the runs that `start` has requested, and return the statuses. `work(work).error` is each outcome.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if a run was dropped because its settings have changed.
+        """
+        while True:
+            statuses = {status.id: status for status in await self.list()}
+            for one in started:
+                status = statuses.get(one.id, BackupStatus(id=one.id))
+                if status.problem or not status.schedule or status.target != one.target:
+                    raise precondition(
+                        f"{one.label}: {status.problem or 'its backup settings have changed: try again'}"
+                    )
+            if all(statuses[one.id].work(work).served >= one.work(work).requested for one in started):
+                return [statuses[one.id] for one in started]
+            await self._call.clock.sleep(_POLL_INTERVAL_S)
+
+    async def restore(
+        self,
+        volumes: Sequence[str],
+        *,
+        at: float = 0.0,
+        backup: str = "",
+        node: str = "",
+        new_name: str = "",
+        target: str = "",
+    ) -> VolumeTransfer:
+        """Start to restore the volumes of one replica. Follow the result with `client.transfers.wait`.
+
+        Args:
+            at: use the last backup before this Unix time, instead of the latest.
+            backup: use the backup whose id starts with this.
+            node: by default the volumes' node, or another if that is down.
+            new_name: create this volume, instead of replacing the data of the only one in `volumes`.
+        """
+        request = restores_pb2.RestoreVolumesRequest(
+            request_id=self._call.request_id(),
+            volumes=volumes,
+            at=at,
+            backup=backup,
+            node=node,
+            new_name=new_name,
+            target=target,
+        )
+        response = await self._call(self._restores.RestoreVolumes, request, TARGET_TIMEOUT_S)
+        return from_proto(response.transfer, VolumeTransfer)
+
+    async def lost_data(self) -> Sequence[LostData]:
+        """Return the volumes and directories that replicas have on nodes that are down or removed."""
+        response = await self._call(self._restores.FindLostData, restores_pb2.FindLostDataRequest(), TARGET_TIMEOUT_S)
+        return [from_proto(one, LostData) for one in response.lost]
+
+    async def adopt(self, node_id: str) -> None:
+        """Send replicas to the node on which `lost_data` has found their data."""
+        request = restores_pb2.AdoptDataRequest(request_id=self._call.request_id(), node_id=node_id)
+        await self._call(self._restores.AdoptData, request, TARGET_TIMEOUT_S)
+
+
+class NodeBackups:
+    """One node's part in backups. These calls are for the leader and `swarm restore`, and are not a stable API."""
+
+    def __init__(self, stub: NodeBackupsAsyncStub, call: Caller) -> None:
+        self._stub = stub
+        self._call = call
+
+    async def save(
+        self, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
+    ) -> list[SavedBackup]:
+        request = pb.SaveVolumesRequest(task_id=task_id)
+        fill(request.policy, policy)
+        for repository in repositories:
+            fill(request.repositories.add(), repository)
+        response = await self._call(self._stub.SaveVolumes, request, _WORK_TIMEOUT_S)
+        return [from_proto(one, SavedBackup) for one in response.backups]
+
+    async def verify(self, repository: RepositoryAccess, point: BackupPoint, *, prune: bool) -> None:
+        request = pb.VerifyBackupRequest(prune=prune)
+        fill(request.repository, repository)
+        fill(request.point, point)
+        await self._call(self._stub.VerifyBackup, request, _WORK_TIMEOUT_S)
+
+    async def restore_files(self, repository: RepositoryAccess, point: BackupPoint, destination: str) -> None:
+        request = pb.RestoreFilesRequest(destination=destination)
+        fill(request.repository, repository)
+        fill(request.point, point)
+        await self._call(self._stub.RestoreFiles, request, _WORK_TIMEOUT_S)
+
+    async def load_dump(
+        self, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]
+    ) -> None:
+        request = pb.LoadDumpRequest(task_id=task_id, command=command)
+        fill(request.repository, repository)
+        fill(request.point, point)
+        await self._call(self._stub.LoadDump, request, _WORK_TIMEOUT_S)
+
+    async def fetch_state(self, target: TargetAccess, at: float) -> list[bytes]:
+        """Return the chunks of a snapshot file. It is kept in memory, since it has the swarm's keys."""
+        request = pb.FetchStateRequest(at=at)
+        fill(request.repository, repository_access(target))
+        return [data async for data in self._call.stream(lambda: self._stub.FetchState(request), lambda one: one.data)]

@@ -1,0 +1,205 @@
+"""Backups: the points in time that can be restored, and the stored status of each volume's backups."""
+
+import enum
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+from swarmpy.errors import not_found
+from swarmpy.model.base import Model
+
+
+class BackupPoint(Model, frozen=True):
+    """One complete backup: a snapshot in a restic repository.
+
+    Attributes:
+        created_at: the Unix time at which it began.
+        size_bytes: the size of its files, before deduplication and compression.
+        is_stream: it holds a dump or the swarm's state instead of a directory.
+        node: the name of the node that made it.
+        run: the same for all volumes that were saved together.
+    """
+
+    id: str
+    created_at: float = 0.0
+    size_bytes: int = 0
+    is_stream: bool = False
+    node: str = ""
+    run: str = ""
+
+    @property
+    def short_id(self) -> str:
+        """The id as restic shows it."""
+        return self.id[:8]
+
+
+def select_point(points: Sequence[BackupPoint], label: str, *, at: float = 0.0, ref: str = "") -> BackupPoint:
+    """Return the last of the backups of `label`, which are given oldest first. Raises NOT_FOUND.
+
+    Args:
+        at: skip those that began after the second of this Unix time, if it is not 0.
+        ref: skip those whose id does not start with this.
+    """
+    matching = [one for one in points if one.id.startswith(ref) and (not at or int(one.created_at) <= at)]
+    if matching:
+        return matching[-1]
+    if not points:
+        raise not_found(f"there is no backup of {label}: see `swarmpy backup ls`")
+    if ref:
+        raise not_found(f"there is no backup {ref} of {label}: see `swarmpy backup ls VOLUME`")
+    oldest = datetime.fromtimestamp(points[0].created_at, UTC)
+    raise not_found(f"there is no backup of {label} that is so old: the oldest is from {oldest:%Y-%m-%dT%H:%M:%SZ}")
+
+
+class SavedBackup(Model, frozen=True):
+    """The result of a successful backup. `retention_error` is why expired backups could not be deleted afterwards."""
+
+    point: BackupPoint
+    retention_error: str = ""
+
+
+class RestoredBackup(Model, frozen=True):
+    """The backup from which a restore fills one volume.
+
+    Attributes:
+        volume: the volume that was backed up, which may have another name.
+        labels: those of the new volume.
+        service_id: for a dump, the service whose image and restore command load it.
+    """
+
+    volume: str
+    target_id: str
+    point: BackupPoint
+    labels: dict[str, str] = {}
+    service_id: str = ""
+
+
+class LostData(Model, frozen=True):
+    """A volume or directory that a replica has on a node that is down or removed.
+
+    `node_id` and `node_name` are set if that host has rejoined as a new node, and still has the data.
+    """
+
+    source: str
+    replica: str = ""
+    old_node_id: str = ""
+    old_node_name: str = ""
+    node_id: str = ""
+    node_name: str = ""
+    has_backups: bool = False
+
+
+class BackupWork(enum.StrEnum):
+    """The two kinds of recurring work on a volume. Each value is also the name of its field in `BackupStatus`."""
+
+    BACKUP = "backup"
+    TRIAL = "trial"  # a trial restore of the latest backup
+
+    @property
+    def label(self) -> str:
+        return "backup" if self is BackupWork.BACKUP else "trial restore"
+
+
+class WorkStatus(Model, frozen=True):
+    """The status of one kind of recurring work. Times are Unix timestamps, and 0 stands for none.
+
+    Attributes:
+        requested: how many runs users have requested. It is the only field that the API writes.
+        served: the value that `requested` had at the start of the last run that has ended.
+        next_at: when the next run is due.
+        error: why the last run failed; empty if it succeeded.
+        failures: how many runs have failed since the last success.
+    """
+
+    requested: int = 0
+    served: int = 0
+    next_at: float = 0.0
+    running_since: float = 0.0
+    ended_at: float = 0.0
+    error: str = ""
+    failures: int = 0
+
+    @property
+    def is_requested(self) -> bool:
+        """Whether a user is waiting for a run."""
+        return self.requested > self.served
+
+
+class BackupState(enum.StrEnum):
+    """A status in a few words."""
+
+    NONE = "no backups"
+    NOT_SCHEDULED = "not scheduled"
+    SCHEDULED = "scheduled"
+    RUNNING = "running"
+    OK = "ok"
+    FAILED = "failed"
+    OVERDUE = "overdue"
+    TRIAL_FAILED = "trial restore failed"
+    RETENTION_FAILED = "retention failed"
+
+
+class BackupStatus(Model, frozen=True):
+    """The status of the backups of one volume, or of the swarm's state in one target if `volume` is empty.
+
+    It outlives the volume's service, so that a removed stack can be restored. The leader's `backups` loop writes it.
+
+    Attributes:
+        service, stack, node: the names of the volume's service and stack, and of the node that has its data.
+        schedule: empty if no backups are being made.
+        target: the target's name.
+        problem: why the present settings allow no backup, with the fix.
+        latest: the last successful backup.
+        overdue_at: the Unix time from which the lack of a newer backup is an issue.
+    """
+
+    id: str
+    volume: str = ""
+    service: str = ""
+    stack: str = ""
+    node: str = ""
+    schedule: str = ""
+    target: str = ""
+    backup: WorkStatus = WorkStatus()
+    trial: WorkStatus = WorkStatus()
+    latest: BackupPoint | None = None
+    retention_error: str = ""
+    overdue_at: float = 0.0
+    version: int = 0
+    updated_at: float = 0.0
+    problem: str = ""
+
+    @property
+    def name(self) -> str:
+        return self.volume or "(swarm)"
+
+    @property
+    def label(self) -> str:
+        """`volume db` or `the swarm's state`, for messages."""
+        return f"volume {self.volume}" if self.volume else "the swarm's state"
+
+    @property
+    def error(self) -> str:
+        """The most serious of its errors, if any."""
+        return self.problem or self.backup.error or self.trial.error or self.retention_error
+
+    def work(self, kind: BackupWork) -> WorkStatus:
+        return self.backup if kind is BackupWork.BACKUP else self.trial
+
+    def state(self, now: float) -> BackupState:
+        """Return the state, which is the most serious problem if there are several."""
+        if not self.schedule:
+            return BackupState.NOT_SCHEDULED if self.latest else BackupState.NONE
+        conditions = {
+            BackupState.RUNNING: self.backup.running_since,
+            BackupState.FAILED: self.problem or self.backup.error,
+            BackupState.OVERDUE: now >= self.overdue_at,
+            BackupState.TRIAL_FAILED: self.trial.error,
+            BackupState.RETENTION_FAILED: self.retention_error,
+            BackupState.OK: self.latest,
+        }
+        return next((state for state, applies in conditions.items() if applies), BackupState.SCHEDULED)
+
+
+def swarm_status_id(target: str) -> str:
+    """Return the id of the status of the swarm's state in a target. That of a volume is its name, without a slash."""
+    return f"swarm/{target}"

@@ -1,0 +1,126 @@
+"""Backup targets: where backups are stored, and what is needed to open them."""
+
+import re
+from typing import Final
+from urllib.parse import SplitResult, urlsplit
+
+from msgspec.structs import asdict, replace
+
+from swarmpy.errors import invalid
+from swarmpy.model.base import Model
+
+MAX_TARGETS: Final = 10
+MAX_URL_LENGTH: Final = 1024
+MAX_CREDENTIAL_LENGTH: Final = 32 * 1024
+DIRECTORY, S3, REST, SFTP = "directory", "s3", "rest", "sftp"
+"""The kinds of targets."""
+
+_SCHEMES: Final = (S3, "s3+http", REST, "rest+http", SFTP)
+_URL_FORMS: Final = "s3://HOST/BUCKET[/PATH], sftp://USER@HOST/PATH, rest://HOST[/PATH] or an absolute path"
+_URL_CHARACTERS: Final = re.compile(r"[\w.~+=@:/\[\]-]+", re.ASCII)
+_HOST: Final = re.compile(r"[\w:][\w.:-]*", re.ASCII)
+_USER: Final = re.compile(r"\w[\w.-]*", re.ASCII)
+
+
+class TargetCredentials(Model, frozen=True):
+    """What a target's server requires, and how it is recognized.
+
+    Attributes:
+        username, password: for S3, the access key's id and its secret; for a REST server, its login, if any.
+        region: for S3; empty to ask the server.
+        ca_certificate: in PEM format, if the system does not trust the server's certificate.
+        ssh_key: a private key without a passphrase.
+        ssh_host_keys: the server's public keys, each as `TYPE BASE64`.
+    """
+
+    username: str = ""
+    password: str = ""
+    region: str = ""
+    ca_certificate: str = ""
+    ssh_key: str = ""
+    ssh_host_keys: tuple[str, ...] = ()
+
+    def updated_with(self, new: "TargetCredentials") -> "TargetCredentials":
+        """Return these credentials with the fields that `new` sets."""
+        return replace(self, **{name: value for name, value in asdict(new).items() if value})
+
+
+class TargetAccess(Model, frozen=True):
+    """Everything that is needed to open all backups in a target. Only managers and admins ever have it."""
+
+    url: str
+    credentials: TargetCredentials = TargetCredentials()
+    recovery_key: str = ""
+
+
+class RepositoryAccess(Model, frozen=True):
+    """What is needed to open the backups of one volume, or those of the swarm's state if `volume` is empty."""
+
+    url: str
+    credentials: TargetCredentials = TargetCredentials()
+    volume: str = ""
+    password: str = ""
+
+
+class BackupTarget(Model, frozen=True):
+    """A stored target, written by the API.
+
+    Attributes:
+        sealed_access: its `TargetAccess`, encrypted with the cluster's `data_key`; empty in API responses.
+        is_read_only: backups are restored from it, but none are made or deleted. Recovery from a snapshot sets it, so
+            that a copy of a swarm does not write to the original's backups.
+    """
+
+    id: str
+    name: str
+    url: str
+    sealed_access: bytes = b""
+    is_read_only: bool = False
+    version: int = 0
+    created_at: float = 0.0
+
+
+def target_kind(url: str) -> str:
+    """Return the kind of a target. Raises INVALID_ARGUMENT without quoting the URL, which could hold a password."""
+    if len(url) > MAX_URL_LENGTH or not _URL_CHARACTERS.fullmatch(url) or ".." in url.split("/"):
+        raise invalid(f"the target's URL is empty, too long, or has special characters or `..`: use {_URL_FORMS}")
+    if url.startswith("/"):
+        return DIRECTORY
+    parts = _split(url)
+    kind = parts.scheme.partition("+")[0]
+    if parts.password is not None or (parts.username is not None and kind != SFTP):
+        raise invalid("the target's URL must not contain credentials: see `swarmpy backup target add --help`")
+    if kind == SFTP and not _USER.fullmatch(parts.username or ""):
+        raise invalid("the target's URL names no user: use sftp://USER@HOST/PATH")
+    if kind != REST and not parts.path.strip("/"):
+        raise invalid(f"the target's URL names no {'bucket' if kind == S3 else 'directory'}: use {_URL_FORMS}")
+    return kind
+
+
+def check_credentials(url: str, credentials: TargetCredentials) -> None:
+    """Raise INVALID_ARGUMENT unless the URL is valid, and the credentials are those that its kind of target needs."""
+    kind, given = target_kind(url), credentials
+    texts = (given.username, given.password, given.region, given.ca_certificate, given.ssh_key, *given.ssh_host_keys)
+    if sum(map(len, texts)) > MAX_CREDENTIAL_LENGTH or any("\0" in text for text in texts):
+        raise invalid("the target's credentials are too long or contain a NUL character: check the files that you gave")
+    # Without credentials, restic would use those of the machine, and ask a cloud's metadata service for them.
+    if kind == S3 and not (given.username and given.password):
+        raise invalid("an S3 target needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+    if kind == SFTP and not (given.ssh_key and given.ssh_host_keys):
+        raise invalid(
+            "an SFTP target needs a private key and the server's public key: use --ssh-key and --ssh-host-key"
+        )
+    if kind != SFTP and (given.ssh_key or given.ssh_host_keys):
+        raise invalid("SSH keys apply only to sftp:// targets: remove them")
+    if given.ca_certificate and not url.startswith((f"{S3}:", f"{REST}:")):
+        raise invalid("a CA certificate applies only to s3:// and rest:// targets: remove it")
+
+
+def _split(url: str) -> SplitResult:
+    try:
+        parts = urlsplit(url)
+        if url.partition(":")[0] in _SCHEMES and _HOST.fullmatch(parts.hostname or "") and parts.port != 0:
+            return parts
+    except ValueError as error:
+        raise invalid(f"the target's URL has an invalid host or port: use {_URL_FORMS}") from error
+    raise invalid(f"the target's URL is not valid: use {_URL_FORMS}")

@@ -1,0 +1,82 @@
+"""Translation of restic's failures into errors with a cause and a fix. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from collections import deque
+from typing import Final
+
+from swarmpy.errors import Code, SwarmError
+
+_NO_REPOSITORY: Final = 10
+_BY_EXIT_CODE: Final[dict[int | None, str]] = {
+    _NO_REPOSITORY: "there are no backups here; check the URL, and that a directory is mounted on this node",
+    11: "another restic process has locked it; try again later, as the lock of a dead one expires within 30 minutes",
+    12: "its backups were made with another recovery key; give that key, or use another path for new backups",
+}
+_MAX_CAUSES: Final = 30
+_MAX_CAUSE_LENGTH: Final = 300
+
+_RETRY: Final = re.compile(r"returned error, retrying after \S+: (.*)")
+_NOISE: Final = re.compile(r"\s*(Is there a repository at.*|^Fatal:|^subprocess ssh:)", re.DOTALL)
+_NO_SPACE: Final = r"no space left|quota|insufficient storage|storage backend has reached"
+_NO_BUCKET: Final = r"bucket does not exist"
+_FATAL: Final = re.compile(f"{_NO_SPACE}|{_NO_BUCKET}|^unable to remove", re.IGNORECASE)
+_FIXES: Final = {
+    _NO_SPACE: "free some space there, or keep fewer backups",
+    _NO_BUCKET: "create the bucket, or correct the URL",
+    r"host key verification failed": "give the server's current key with --ssh-host-key",
+    r"x509:": "give the server's CA with --ca-cert, and use the host name in its certificate",
+    r"access denied|signature|access key|\(40[13]\)|unauthorized|forbidden|permission denied|load key": (
+        "check the target's credentials and their permissions"
+    ),
+    r"connection (refused|reset|closed)|no such host|could not resolve|timeout|timed out|unreachable|no route": (
+        "check that the target is running, and that this node can reach it"
+    ),
+    r"ciphertext verification|invalid data|contains errors|damaged|not found in|too short": (
+        "the repository is damaged: see the manual's section on repairing a repository"
+    ),
+}
+"""The fix for each kind of failure, by a pattern in restic's messages. The first match counts."""
+
+
+class ErrorOutput:
+    """Collects the causes of a failure from restic's standard error, which mixes JSON and plain lines.
+
+    Its exit status is not enough. restic repeats a failed request for 15 minutes, even if no one listens at the
+    address, and it succeeds after failing to delete a snapshot. `retries` and `is_fatal` let the caller decide.
+    """
+
+    def __init__(self) -> None:
+        self.retries = 0
+        self.is_fatal = False
+        self._causes: deque[str] = deque(maxlen=_MAX_CAUSES)
+
+    def add(self, line: str) -> None:
+        retry = _RETRY.search(line)
+        self.retries += retry is not None
+        if cause := " ".join(_NOISE.sub("", retry[1] if retry else _message_of(line)).split()):
+            self.is_fatal |= _FATAL.search(cause) is not None
+            self._causes.append(cause[:_MAX_CAUSE_LENGTH])
+
+    def to_error(self, location: str, exit_code: int | None) -> SwarmError:
+        """Return the error for a run on the repository at `location`. Its code is NOT_FOUND only if there is none."""
+        code = Code.NOT_FOUND if exit_code == _NO_REPOSITORY else Code.FAILED_PRECONDITION
+        return SwarmError(code, f"{location}: {_BY_EXIT_CODE.get(exit_code) or self._explain(exit_code)}")
+
+    def _explain(self, exit_code: int | None) -> str:
+        for pattern, fix in _FIXES.items():
+            for cause in reversed(self._causes):
+                if re.search(pattern, cause, re.IGNORECASE):
+                    return f"{cause.rstrip('.')}; {fix}"
+        return "; ".join(list(self._causes)[-2:]) or f"restic ended with status {exit_code}"
+
+
+def _message_of(line: str) -> str:
+    with contextlib.suppress(ValueError):  # then it is a plain line
+        match json.loads(line):
+            case {"message": str(message)} | {"error": {"message": str(message)}}:
+                return message
+    return line

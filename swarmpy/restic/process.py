@@ -1,0 +1,175 @@
+"""restic processes: finding the program, pointing it at a repository, and ending it with its caller."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import shutil
+import signal
+import sys
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.daemon.installation import find_installation
+from swarmpy.errors import precondition
+from swarmpy.linux import syscalls
+from swarmpy.model.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, target_kind
+from swarmpy.restic.errors import ErrorOutput
+
+MIN_VERSION: Final = (0, 18)
+CHUNK_BYTES: Final = 512 * 1024
+_INSTALL_HINT: Final = "install restic 0.18 or later there, or install swarmpy from its archive, which includes it"
+_REAP_TIMEOUT_S: Final = 2.0
+_MAX_LINE_BYTES: Final = 8192
+_LAUNCHER: Final = ("setpriv", "--pdeathsig", "KILL", "nice", "-n", "10")
+"""restic must die with its parent, or it could complete a backup of tasks that are no longer paused."""
+_INHERITED: Final = re.compile(r"PATH|SSL_CERT_(FILE|DIR)|(HTTPS?|NO)_PROXY", re.IGNORECASE)
+_SSH_OPTIONS: Final = (
+    *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes", "GlobalKnownHostsFile=/dev/null"),
+    *("UpdateHostKeys=no", "ConnectTimeout=20", "ServerAliveInterval=20", "LogLevel=ERROR"),
+)
+
+
+def repository_url(access: RepositoryAccess) -> str:
+    """Return the URL of a repository in its target. The layout is flat, since REST servers limit the depth."""
+    return f"{access.url.rstrip('/')}/{f'volume-{access.volume}' if access.volume else 'swarm'}"
+
+
+def restic_location(url: str) -> str:
+    """Return a URL in restic's syntax, such as `s3:https://host/bucket` for `s3://host/bucket`."""
+    kind = target_kind(url)
+    scheme, _, rest = url.partition("://")
+    if kind == SFTP:
+        return f"sftp://{rest.replace('/', '//', 1)}"  # the second slash makes the path absolute
+    return url if kind == DIRECTORY else f"{kind}:{scheme.partition('+')[2] or 'https'}://{rest}"
+
+
+async def find_restic(environ: Mapping[str, str]) -> str:
+    """Return the path of the release's own restic, or else of the one on PATH. Raises if it is missing or too old."""
+    directories = [environ.get("PATH", os.defpath)]
+    if installation := find_installation(sys.executable):
+        directories.insert(0, f"{installation.releases}/{installation.running}/bin")
+    program = shutil.which("restic", path=os.pathsep.join(directories))
+    if program is None:
+        raise precondition(f"restic is not installed on the node: {_INSTALL_HINT}")
+    async with ResticCommand(program, (program,), {}).start("version") as output:
+        text = (await output.read()).decode(errors="replace")
+    version = re.match(r"restic (\d+)\.(\d+)", text)
+    if version is None or (int(version[1]), int(version[2])) < MIN_VERSION:
+        raise precondition(f"the node has {version[0] if version else 'an unknown restic'}: {_INSTALL_HINT}")
+    return program
+
+
+@contextlib.contextmanager
+def memory_file(text: str = "") -> Iterator[Path]:
+    """Yield a path from which child processes can read `text`. It is never on disk, and vanishes with this process."""
+    with os.fdopen(syscalls.memfd_create("restic"), "w") as file:
+        os.fchmod(file.fileno(), 0o600)  # ssh refuses a key that others could read
+        file.write(text)
+        file.flush()
+        yield descriptor_path(file.fileno())
+
+
+def descriptor_path(descriptor: int) -> Path:
+    """Return the path by which a child process opens one of this process's descriptors."""
+    return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class ResticCommand:
+    """restic with its options and environment for one repository. `location` names that in errors."""
+
+    location: str
+    arguments: tuple[str, ...]
+    environment: Mapping[str, str]
+
+    @contextlib.asynccontextmanager
+    async def start(
+        self, *arguments: str, wrapper: Sequence[str] = (), max_retries: float = float("inf")
+    ) -> AsyncIterator[asyncio.StreamReader]:
+        """Start restic and yield its output. The block ends once restic has; if either fails, the other is stopped.
+
+        Args:
+            wrapper: a command that executes the rest of its command line.
+            max_retries: how often restic may repeat a failed request.
+        """
+        command, pipe = (*_LAUNCHER, *wrapper, *self.arguments, *arguments), asyncio.subprocess.PIPE
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *command,
+                env={"PATH": os.environ.get("PATH", os.defpath), **self.environment},
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=pipe,
+                stderr=pipe,
+                limit=CHUNK_BYTES,
+                start_new_session=True,
+            )
+        except OSError as error:
+            raise precondition(f"cannot start restic: {error}") from error
+        assert process.stdout is not None
+        try:
+            with unwrap_exception_group():
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(self._watch(process, max_retries))
+                    yield process.stdout
+        finally:
+            await run_to_completion(_kill(process))
+
+    async def _watch(self, process: asyncio.subprocess.Process, max_retries: float) -> None:
+        assert process.stderr is not None
+        output, rest = ErrorOutput(), b""
+        while chunk := await process.stderr.read(_MAX_LINE_BYTES):
+            *lines, rest = (rest[:_MAX_LINE_BYTES] + chunk).split(b"\n")
+            for line in lines:
+                output.add(line.decode(errors="replace"))
+            if output.retries > max_retries or output.is_fatal:
+                raise output.to_error(self.location, None)
+        if await process.wait():
+            raise output.to_error(self.location, process.returncode)
+
+
+def build_command(
+    program: str, access: RepositoryAccess, work_dir: Path, environ: Mapping[str, str], cleanup: contextlib.ExitStack
+) -> ResticCommand:
+    """Return the command for a repository. No secret is on its command line, which every user of the node can read.
+
+    Args:
+        work_dir: an existing directory for restic's cache and temporary files.
+        cleanup: closes the files that the command refers to.
+    """
+    url, credentials = repository_url(access), access.credentials
+    kind, options = target_kind(url), ["--json", "--quiet"]
+    environment = {name: value for name, value in environ.items() if _INHERITED.fullmatch(name)} | {
+        "RESTIC_REPOSITORY": restic_location(url),
+        "RESTIC_PASSWORD": access.password,
+        "RESTIC_CACHE_DIR": str(work_dir / "cache"),
+        "TMPDIR": str(work_dir),
+    }
+    if kind == S3:
+        environment |= {"AWS_ACCESS_KEY_ID": credentials.username, "AWS_SECRET_ACCESS_KEY": credentials.password}
+        environment |= {"AWS_DEFAULT_REGION": credentials.region}
+    elif kind == REST:
+        environment |= {"RESTIC_REST_USERNAME": credentials.username, "RESTIC_REST_PASSWORD": credentials.password}
+    elif kind == SFTP:
+        key = cleanup.enter_context(memory_file(f"{credentials.ssh_key.strip()}\n"))
+        hosts = cleanup.enter_context(memory_file("".join(f"* {one}\n" for one in credentials.ssh_host_keys)))
+        settings = " ".join(f"-o {one}" for one in (*_SSH_OPTIONS, f"UserKnownHostsFile={hosts}"))
+        options += ["--option", f"sftp.args=-F /dev/null -i {key} {settings}"]
+    if credentials.ca_certificate:
+        options += ["--cacert", str(cleanup.enter_context(memory_file(credentials.ca_certificate)))]
+    return ResticCommand(url, (program, *options), environment)
+
+
+async def _kill(process: asyncio.subprocess.Process) -> None:
+    if process.returncode is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+    # A process that waits for a hung disk ends only later, and the caller may have paused tasks to resume.
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(process.communicate(), _REAP_TIMEOUT_S)

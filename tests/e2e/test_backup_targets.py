@@ -1,0 +1,150 @@
+"""The real restic against each kind of target, with the failures that an operator meets."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+from scripts.cluster import until
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.backup_target import TargetCredentials
+from swarmpy.restic.repository import open_repository
+from swarmpy.security.recovery_key import repository_access
+from swarmpy.worker.backup.confine import confined_to
+from tests.support import backup_servers as servers
+from tests.support.sshd import generate_key
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("restic")]
+
+DATA = os.urandom(3_000_000)
+DYING_PRODUCER = """
+import asyncio, os, sys
+from pathlib import Path
+from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.restic.repository import open_repository
+
+async def produce(write):
+    await write(bytes(1_000_000))  # more than a pipe holds, so restic is reading
+    os._exit(0)
+
+async def main():
+    async with open_repository(RepositoryAccess(url=sys.argv[1], password=sys.argv[2]), Path(sys.argv[3]), "n") as one:
+        await one.save_stream(produce)
+
+asyncio.run(main())
+"""
+
+
+def opened(target, tmp_path, volume=""):
+    return open_repository(repository_access(target, volume), tmp_path, "node1")
+
+
+async def save(target, tmp_path, keep_s=0.0):
+    async with opened(target, tmp_path) as repository:
+        return await repository.finish_backup(await repository.save_stream(lambda write: write(DATA)), keep_s)
+
+
+async def create_and_round_trip(target, tmp_path):
+    async with opened(target, tmp_path) as repository:
+        await repository.prepare(may_create=True)
+        point = (await save(target, tmp_path)).point
+        async with repository.read_stream(point) as stream:
+            assert await stream.read() == DATA
+    assert (point.size_bytes, point.is_stream, point.node) == (len(DATA), True, "node1")
+    return point
+
+
+async def failure(target, tmp_path, volume="", **credentials):
+    changed = replace(target, credentials=replace(target.credentials, **credentials))
+    with pytest.raises(SwarmError) as caught:
+        async with opened(changed, tmp_path, volume) as repository:
+            await repository.prepare(may_create=True)
+    assert target.recovery_key not in caught.value.message and "horse" not in caught.value.message
+    return caught.value.message
+
+
+@pytest.mark.needs("minio")
+async def test_s3(tmp_path):
+    with servers.s3_server(tmp_path) as target:
+        await create_and_round_trip(target, tmp_path)
+        assert "check the target's credentials" in await failure(target, tmp_path, password="wrong horse")
+        assert "create the bucket" in await failure(replace(target, url=target.url.replace("bucket", "typo")), tmp_path)
+        assert "another recovery key" in await failure(servers.new_target(target.url), tmp_path)
+    assert "connection refused; check that the target is running" in await failure(target, tmp_path)
+
+
+@pytest.mark.needs("root", "sshd")
+async def test_sftp(tmp_path):
+    with servers.sftp_server(tmp_path) as target:
+        await create_and_round_trip(target, tmp_path)
+        assert (tmp_path / "sftp/swarm/config").exists()
+        other = " ".join(generate_key(tmp_path / "other").split()[:2])
+        assert "--ssh-host-key" in await failure(target, tmp_path, ssh_host_keys=(other,))
+        assert "credentials" in await failure(target, tmp_path, ssh_key=(tmp_path / "other").read_text())
+    assert "check that the target is running" in await failure(target, tmp_path)
+
+
+@pytest.mark.needs("rclone")
+async def test_backup_succeeds_on_an_append_only_rest_server_and_reports_retention(tmp_path):
+    with servers.append_only_rest_server(tmp_path) as target:
+        await create_and_round_trip(target, tmp_path)
+        assert "403" in (await save(target, tmp_path, keep_s=0.001)).retention_error
+        assert "credentials" in await failure(target, tmp_path, password="wrong horse")
+
+
+async def test_directory_with_failed_dumps_retention_and_damage(tmp_path):
+    target = servers.new_target(str(tmp_path / "nfs"), TargetCredentials())
+    assert "does not exist on the node" in await failure(target, tmp_path)
+    (tmp_path / "nfs").mkdir()
+    assert "mount the same directory on every node" in await failure(target, tmp_path, "db")
+    first = await create_and_round_trip(target, tmp_path)
+
+    async def fail_midway(write):
+        await write(DATA)
+        raise precondition("the dump command exited with code 1")
+
+    async with opened(target, tmp_path) as repository:
+        with pytest.raises(SwarmError, match="exited with code 1"):
+            await repository.save_stream(fail_midway)
+        dying = (sys.executable, "-c", DYING_PRODUCER, target.url, target.recovery_key, tmp_path)
+        await asyncio.to_thread(subprocess.run, dying, check=True)
+        assert await repository.points() == [first]
+
+        async def is_unlocked():  # the killed processes have left their locks, which would block the retention
+            await repository.prepare(may_create=False)
+            return not any((tmp_path / "nfs/swarm/locks").iterdir())
+
+        await until(is_unlocked, what="the stale locks are removed")
+        saved = await save(target, tmp_path, keep_s=0.001)
+        assert (await repository.points(), saved.retention_error) == ([saved.point], "")
+
+        largest = max((tmp_path / "nfs/swarm/data").glob("*/*"), key=lambda path: path.stat().st_size)
+        largest.chmod(0o600)
+        with largest.open("r+b") as pack:
+            pack.write(b"bit rot")
+        with pytest.raises(SwarmError, match="the repository is damaged"):
+            await repository.verify(saved.point, prune=True)
+        shutil.rmtree(tmp_path / "nfs/swarm")
+        with pytest.raises(SwarmError) as caught:
+            await repository.points()
+        assert caught.value.code is Code.NOT_FOUND
+
+
+@pytest.mark.needs("root")
+def test_a_confined_command_reads_links_but_cannot_follow_them(tmp_path):
+    (tmp_path / "secret").write_text("of the node")
+    (tmp_path / "volume").mkdir()
+    (tmp_path / "volume/link").symlink_to(tmp_path)
+    script = "readlink link; cat link/secret || echo not read; touch link/new || echo not written"
+    command = (*confined_to(tmp_path / "volume", writable=True), "/bin/sh", "-c", script)
+    assert subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines() == [
+        str(tmp_path),
+        "not read",
+        "not written",
+    ]

@@ -1,0 +1,97 @@
+"""A backup target in memory, and the calls that backups make on the simulated nodes' volumes."""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.model.backup import BackupPoint, SavedBackup
+from swarmpy.model.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.backup_target import RepositoryAccess
+from tests.sim.production.disks import Disks
+from tests.sim.production.worker import Worker
+
+
+class BackupStore:
+    """Implements `BackupCalls`.
+
+    Attributes:
+        points: by volume name, oldest first. The swarm's state has the empty name.
+        contents: by the id of a point, what the volume held.
+        calls: the name of each call that has begun, and its volume.
+        refusals: by call, the error that it raises instead of having an effect.
+        duration_s: how long each call takes.
+    """
+
+    def __init__(self, workers: Mapping[str, Worker], disks: Disks, clock: Clock) -> None:
+        self._workers, self._disks, self._clock, self._numbers = workers, disks, clock, itertools.count(1)
+        self.points: defaultdict[str, list[BackupPoint]] = defaultdict(list)
+        self.contents: dict[str, list[int]] = {}
+        self.calls: list[tuple[str, str]] = []
+        self.refusals: dict[str, SwarmError] = {}
+        self.duration_s = 1.0
+        self.running = self.max_running = 0
+
+    async def open_target(self, state: RepositoryAccess, *, is_read_only: bool) -> None:
+        await self._call("open")
+
+    async def list_points(self, repository: RepositoryAccess) -> list[BackupPoint]:
+        await self._call("list", repository.volume)
+        return self.points[repository.volume]
+
+    async def save_state(self, state: RepositoryAccess, keep_s: float) -> SavedBackup:
+        started_at = self._clock.now()
+        await self._call("save state")
+        return self._save("", [], started_at, is_stream=True, run="")
+
+    async def save_volumes(
+        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
+    ) -> list[SavedBackup]:
+        is_dump, run = policy.mode is BackupMode.DUMP, f"run-{next(self._numbers)}"
+        assert not is_dump or task_id in self._workers[node_id].processes
+        self.running += 1
+        self.max_running = max(self.max_running, self.running)
+        try:
+            await self._call("save", repositories[0].volume)
+        finally:
+            self.running -= 1
+        now, contents = self._clock.now(), self._disks.contents
+        return [
+            self._save(one.volume, contents[node_id, one.volume], now + number, is_stream=is_dump, run=run)
+            for number, one in enumerate(repositories)
+        ]
+
+    async def verify(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, *, prune: bool) -> None:
+        await self._call("verify", repository.volume)
+
+    async def create_empty(self, node_id: str, volume: str, labels: Mapping[str, str]) -> None:
+        self._disks.put(node_id, volume, [])
+
+    async def restore_files(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str) -> None:
+        await self._call("restore", repository.volume)
+        self._disks.put(node_id, volume, self.contents[point.id])
+
+    async def load_dump(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]
+    ) -> None:
+        await self._call("load", repository.volume)
+        (volume,) = self._workers[node_id].processes[task_id].volumes
+        self._disks.put(node_id, volume, self.contents[point.id])
+
+    async def list_volumes(self, node_id: str) -> dict[str, float]:
+        return dict.fromkeys(self._workers[node_id].volumes, -1.0)
+
+    def _save(self, volume: str, data: Sequence[int], at: float, *, is_stream: bool, run: str) -> SavedBackup:
+        point = BackupPoint(id=f"{next(self._numbers):08}", created_at=at, is_stream=is_stream, run=run)
+        self.points[volume].append(point)
+        self.contents[point.id] = list(data)
+        return SavedBackup(point=point)
+
+    async def _call(self, name: str, volume: str = "") -> None:
+        self.calls.append((name, volume))
+        await self._clock.sleep(self.duration_s)
+        if name in self.refusals:
+            raise self.refusals[name]

@@ -1,0 +1,169 @@
+"""Backup settings and targets: their syntax and validation, the choice of a backup, and what restic is given."""
+
+import hashlib
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+import pytest
+
+from swarmpy.cli.backup.credentials import CREDENTIAL_FLAGS, read_credentials
+from swarmpy.cli.flags.field_mapping import flag_for_field
+from swarmpy.cli.flags.values import FlagValues
+from swarmpy.cli.service.flags import CREATE_FLAGS
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.backup import BackupPoint, select_point
+from swarmpy.model.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.backup_target import TargetAccess, TargetCredentials, check_credentials
+from swarmpy.model.validate import validate_service
+from swarmpy.parsing.backup import SETTINGS, format_settings, with_settings
+from swarmpy.restic.errors import ErrorOutput
+from swarmpy.restic.process import build_command, restic_location
+from swarmpy.restic.repository import Snapshot, expired
+from swarmpy.security.recovery_key import check_recovery_key, new_recovery_key, repository_access
+from tests.unit.swarmpy.model.test_autoscaling import spec_from
+
+VOLUME = "--mount src=db,dst=/db"
+DUMP = f"{VOLUME} --backup-dump save --backup-restore load"
+LOGIN = TargetCredentials(username="id", password="hunter2")
+KEY = new_recovery_key(bytes)
+
+
+@pytest.mark.parametrize(
+    ("line", "flag", "text"),
+    [
+        ("--backup-keep 1d", "backup", "no named local volume"),
+        ("--backup-keep 1d --mount type=bind,src=/a,dst=/a", "backup", "no named local volume"),
+        (f"--backup-keep 1d {VOLUME},volume-opt=type=nfs,volume-opt=device=:/a", "backup", "file server"),
+        (f"--backup-keep 1d {VOLUME} --mode global", "backup", "only to replicated services"),
+        (f"--backup-keep 1d {VOLUME} --volume-affinity none", "backup", "empty volume"),
+        (f"{VOLUME} --backup-schedule often", "backup-schedule", "not a valid schedule"),
+        (f"{VOLUME} --backup-max-pause 1h", "backup-max-pause", "at most 600s"),
+        (f"{VOLUME} --backup-dump save", "backup-restore", "is missing"),
+        (f"{VOLUME} --backup-restore load", "backup-restore", "only to the mode dump"),
+        (f"{DUMP} --mount src=wal,dst=/wal", "backup-mode", "has several"),
+        (f"{DUMP} --idle-after 1m -p 80:80", "backup-mode", "scales to zero"),
+    ],
+)
+def test_invalid_policy_names_its_flag(line, flag, text):
+    (problem,) = validate_service(spec_from(line))
+    assert text in problem.message
+    assert flag == "backup" or flag_for_field(problem.path, [one.name for one in CREATE_FLAGS]) == flag
+
+
+def test_a_dump_command_implies_its_mode_and_another_mode_drops_it():
+    dumped = spec_from(DUMP).backup
+    assert dumped == BackupPolicy(mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
+    assert with_settings(dumped, SETTINGS["mode"]("live")) == BackupPolicy(mode=BackupMode.LIVE)
+
+
+@pytest.mark.parametrize("keep", ["30d", "forever", "36h0m0s"])
+def test_retention_is_shown_as_it_is_written(keep):
+    assert format_settings(spec_from(f"{VOLUME} --backup-keep {keep}").backup)["keep"] == keep
+
+
+def test_schedule_none_turns_backups_off():
+    assert spec_from(f"{VOLUME} --backup-schedule none").backup is None
+    with pytest.raises(click.UsageError, match="remove the other"):
+        spec_from(f"{VOLUME} --backup-schedule none --backup-keep 1d")
+
+
+@pytest.mark.parametrize(
+    ("url", "location"),
+    [
+        ("s3://host/bucket/a", "s3:https://host/bucket/a"),
+        ("s3+http://[::1]:9000/bucket", "s3:http://[::1]:9000/bucket"),
+        ("rest://host:8000", "rest:https://host:8000"),
+        ("sftp://me@host:22/srv/a", "sftp://me@host:22//srv/a"),
+        ("/mnt/backups", "/mnt/backups"),
+    ],
+)
+def test_urls_in_the_syntax_of_restic(url, location):
+    assert restic_location(url) == location
+
+
+@pytest.mark.parametrize(
+    ("url", "credentials", "text"),
+    [
+        ("backups", LOGIN, "not valid"),
+        ("rclone://remote/a", LOGIN, "not valid"),
+        ("s3://host", LOGIN, "names no bucket"),
+        ("s3://host:port/a", LOGIN, "invalid host or port"),
+        ("s3://host/a", TargetCredentials(), "needs credentials"),
+        ("s3://id:hunter2@host/a", LOGIN, "must not contain credentials"),
+        ("s3://host/a/../b", LOGIN, "`..`"),
+        ("sftp://me@-oProxyCommand=x/a", LOGIN, "not valid"),
+        ("sftp://-me@host/a", LOGIN, "names no user"),
+        ("sftp://me@host/a", TargetCredentials(ssh_key="key"), "--ssh-host-key"),
+        ("/mnt/a b", TargetCredentials(), "special characters"),
+        ("/mnt/a", TargetCredentials(ca_certificate="pem"), "applies only to"),
+    ],
+)
+def test_invalid_target(url, credentials, text):
+    with pytest.raises(SwarmError, match=text) as caught:
+        check_credentials(url, credentials)
+    assert "hunter2" not in caught.value.message
+
+
+def test_host_keys_are_read_from_a_public_key_or_a_scan(tmp_path):
+    text = "# host:22 ssh-rsa AAAA\nssh-ed25519 AAAB me@x\n[x]:22 ecdsa-sha2-nistp256 AAAC=\n@revoked * ssh-rsa AA\n"
+    (tmp_path / "keys").write_text(text)
+    values = {"ssh_key": None, "ca_cert": None, "ssh_host_key": str(tmp_path / "keys")}
+    credentials = read_credentials("sftp://me@host/a", FlagValues(values, CREDENTIAL_FLAGS), {})
+    assert credentials.ssh_host_keys == ("ssh-ed25519 AAAB", "ecdsa-sha2-nistp256 AAAC=")
+
+
+def test_restic_gets_only_its_volumes_password_and_none_of_the_nodes_credentials():
+    access = repository_access(TargetAccess(url="s3://host/a", credentials=LOGIN, recovery_key=KEY), "db")
+    environ = {"https_proxy": "proxy", "AWS_PROFILE": "node", "RESTIC_PASSWORD_COMMAND": "x"}
+    with ExitStack() as cleanup:
+        command = build_command("restic", access, Path("/work"), environ, cleanup)
+    assert command.environment["RESTIC_PASSWORD"] == hashlib.sha256(f"db:{KEY}".encode()).hexdigest()
+    assert command.environment.keys() & environ.keys() == {"https_proxy"}
+    assert KEY not in repr(access) and command.arguments == ("restic", "--json", "--quiet")
+
+
+def test_a_malformed_recovery_key_is_not_quoted():
+    check_recovery_key(KEY)
+    with pytest.raises(SwarmError, match="malformed") as caught:
+        check_recovery_key(KEY[:-1])
+    assert KEY[:-1] not in caught.value.message
+
+
+def test_select_point():
+    points = [BackupPoint(id="aa", created_at=100.7), BackupPoint(id="bb", created_at=200.0)]
+    assert select_point(points, "db").id == "bb"
+    assert select_point(points, "db", at=100).id == select_point(points, "db", ref="a").id == "aa"
+    with pytest.raises(SwarmError, match="the oldest is from 1970-01-01T00:01:40Z"):
+        select_point(points, "db", at=99)
+    with pytest.raises(SwarmError, match="no backup c of db"):
+        select_point(points, "db", ref="c")
+
+
+def test_retention_counts_from_the_latest_backup_and_spares_the_snapshots_of_users():
+    def snapshot(name, at, *tags):
+        return Snapshot(id=name, time=datetime.fromtimestamp(at, UTC), tags=tags)
+
+    latest = snapshot("latest", 100, "backup")
+    snapshots = [snapshot("own", 1), snapshot("old", 89, "backup"), snapshot("kept", 90, "backup")]
+    snapshots += [snapshot("first pass", 99, "warm-up"), latest]
+    assert expired(snapshots, latest.point, 10) == ["old", "first pass"]
+    assert expired(snapshots, latest.point, 0) == []
+
+
+@pytest.mark.parametrize(
+    ("line", "exit_code", "text", "is_fatal"),
+    [
+        ("Save(<data/1>) returned error, retrying after 1s: write: no space left on device", None, "free some", True),
+        ("Stat(<config/>) returned error, retrying after 1s: x509: unknown authority", None, "--ca-cert", False),
+        ('{"message_type":"exit_error","code":11,"message":"locked by PID 1"}', 11, "30 minutes", False),
+        ('{"message_type":"error","error":{"message":"read a: input/output error"}}', 3, "a: input/output", False),
+        ("", -9, "restic ended with status -9", False),
+    ],
+)
+def test_failures_of_restic_have_a_cause_and_a_fix(line, exit_code, text, is_fatal):
+    output = ErrorOutput()
+    output.add(line)
+    error = output.to_error("/mnt/a", exit_code)
+    assert (text in error.message, error.code, output.is_fatal) == (True, Code.FAILED_PRECONDITION, is_fatal)

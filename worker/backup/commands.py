@@ -1,0 +1,79 @@
+"""The dump and restore commands of a backup policy, which run in a task's container."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+from swarmpy.errors import precondition
+from swarmpy.restic.process import CHUNK_BYTES
+from swarmpy.restic.repository import Write
+from swarmpy.worker.logs.format import Stream
+from swarmpy.worker.standalone.api import ContainerApi
+from swarmpy.worker.standalone.exec_process import ExecParams, execute
+from swarmpy.worker.standalone.sessions import StdinChunk
+
+_MAX_ERROR_BYTES = 300
+
+
+async def run_dump(api: ContainerApi, task_id: str, command: tuple[str, ...], write: Write) -> None:
+    """Pass the output of a dump command to `write`. Raises unless the command succeeds and has any output."""
+    size_bytes = 0
+
+    async def count_and_write(data: bytes) -> None:
+        nonlocal size_bytes
+        size_bytes += len(data)
+        await write(data)
+
+    await _run(api, "dump", ExecParams(task_id, command, hang_up=True), _no_input(), count_and_write)
+    if not size_bytes:
+        raise precondition("the dump command succeeded without any output: make it write to standard output")
+
+
+async def run_restore(
+    api: ContainerApi, task_id: str, command: tuple[str, ...], dump: asyncio.StreamReader, size_bytes: int
+) -> None:
+    """Feed a dump to a restore command. Raises unless the command takes all of it and succeeds."""
+    remaining_bytes = size_bytes
+
+    async def chunks() -> AsyncIterator[StdinChunk]:
+        nonlocal remaining_bytes
+        while chunk := await dump.read(CHUNK_BYTES):
+            remaining_bytes -= len(chunk)
+            yield StdinChunk(chunk)
+        if remaining_bytes <= 0:  # otherwise restic has failed, and the command must not take the dump as complete
+            yield StdinChunk(b"")
+
+    await _run(api, "restore", ExecParams(task_id, command, stdin=True, hang_up=True), chunks(), _ignore)
+    if remaining_bytes > 0:
+        raise precondition("the restore command ended before it had read the dump: make it read standard input")
+
+
+async def _run(
+    api: ContainerApi, what: str, params: ExecParams, stdin: AsyncIterator[StdinChunk], write: Write
+) -> None:
+    if params.ref not in api.runner.assignments or not api.get(params.ref).service_id:  # managers enter only tasks
+        raise precondition(f"the task for the {what} command is no longer on its node: try again")
+    errors = b""
+
+    async def send(stream: Stream, data: bytes) -> None:
+        nonlocal errors
+        if stream is Stream.STDOUT:
+            await write(data)
+        else:
+            errors = (errors + data)[-_MAX_ERROR_BYTES:]
+
+    result = await execute(api, params, stdin, _ignore, send)
+    if result.error:
+        raise precondition(f"the {what} command could not start: {result.error}")
+    if result.exit_code != 0:
+        output = " ".join(errors.decode(errors="replace").split())
+        raise precondition(f"the {what} command exited with code {result.exit_code}{output and ': '}{output}")
+
+
+async def _no_input() -> AsyncIterator[StdinChunk]:
+    yield StdinChunk(b"")
+
+
+async def _ignore(*_: object) -> None:
+    """Discard a command's output, or the report that it has started."""

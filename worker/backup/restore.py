@@ -1,0 +1,48 @@
+"""Restores of a backup's files into a volume that nothing uses yet."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from pathlib import Path
+from typing import Final, NoReturn
+
+from swarmpy.aio.cancellation import race
+from swarmpy.clock import Clock
+from swarmpy.errors import precondition
+from swarmpy.model.backup import BackupPoint
+from swarmpy.restic.repository import Repository
+from swarmpy.units import human_bytes
+from swarmpy.worker.backup.confine import confined_to
+
+MIN_FREE_BYTES: Final = 256 * 1024 * 1024
+"""A restore fails before it fills the disk, which the node shares with its tasks and the Raft log."""
+_SPACE_CHECK_INTERVAL_S: Final = 0.1
+_SCRATCH_DIRECTORY: Final = "_restore"
+
+
+async def restore_files(repository: Repository, point: BackupPoint, data: Path, clock: Clock) -> None:
+    """Replace the empty data directory of a volume with that of a backup, once all of it has been restored."""
+    scratch = data.with_name(_SCRATCH_DIRECTORY)
+    try:
+        scratch.mkdir(mode=0o700)
+        await race(
+            _raise_when_full(scratch, point, clock),
+            repository.restore_directory(point, confined_to(scratch, writable=True)),
+        )
+        (scratch / data.name).rename(data)  # fails for anything but a directory
+        scratch.rmdir()
+    except OSError as error:
+        raise precondition(f"cannot restore into {data}: {error.strerror}") from error
+
+
+async def _raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:
+    """Watch the free space. It cannot be checked beforehand: a backup's size includes the holes of sparse files."""
+    at_start = free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
+    while free >= MIN_FREE_BYTES:
+        await clock.sleep(_SPACE_CHECK_INTERVAL_S)
+        free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
+    raise precondition(
+        f"the backup has {human_bytes(point.size_bytes)}, and the node had {human_bytes(at_start)} free, of which it "
+        f"keeps {human_bytes(MIN_FREE_BYTES)}: free some space, or restore to another node with --node"
+    )

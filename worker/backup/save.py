@@ -1,0 +1,126 @@
+"""Backups of this node's volumes, in the three modes of a backup policy."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+
+from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.backup import SavedBackup
+from swarmpy.model.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.container import Container
+from swarmpy.restic.repository import Repository
+from swarmpy.units import format_duration
+from swarmpy.worker.backup.commands import run_dump
+from swarmpy.worker.backup.confine import confined_to
+from swarmpy.worker.standalone.api import ContainerApi
+from swarmpy.worker.standalone.commit import paused
+from swarmpy.worker.volume.api import VolumeApi
+
+
+async def data_directory(volumes: VolumeApi, name: str) -> Path:
+    """Return the directory of a volume. Raises unless the volume exists, and is in the node's state directory."""
+    volume = await volumes.get(name)
+    path = Path(volume.mountpoint)
+    if bool(volume.options or volume.driver) or await asyncio.to_thread(path.is_mount):
+        raise precondition(
+            f"volume {name} has a driver, options or a mount of its own, so its data may be on a file server: back it "
+            "up there, or use a plain local volume"
+        )
+    return path
+
+
+class VolumeSaver:
+    """Makes one backup of the volumes of a replica. `repositories` has that of each volume, by the volume's name."""
+
+    def __init__(
+        self, api: ContainerApi, volumes: VolumeApi, repositories: Mapping[str, Repository], policy: BackupPolicy
+    ) -> None:
+        self._api, self._volumes, self._repositories, self._policy = api, volumes, repositories, policy
+
+    async def save(self, task_id: str) -> list[SavedBackup]:
+        """Return the backup of each volume, or raise. `task_id` is the task that runs a dump command."""
+        directories = {name: await data_directory(self._volumes, name) for name in self._repositories}
+        for repository in self._repositories.values():
+            await repository.prepare(may_create=True)
+        if self._policy.mode is BackupMode.DUMP:
+            dump = partial(run_dump, self._api, task_id, self._policy.dump_command)
+            ids = [await repository.save_stream(dump) for repository in self._repositories.values()]
+        else:
+            ids = await self._save_or_discard(directories)
+        saved = zip(self._repositories.values(), ids, strict=True)
+        return [await repository.finish_backup(one, self._policy.keep_s) for repository, one in saved]
+
+    async def _save_or_discard(self, directories: Mapping[str, Path]) -> list[str]:
+        """Save the volumes' files. restic also keeps a snapshot from which files are missing, so that is deleted."""
+        before = _inodes(directories.values())
+        try:
+            is_paused = self._policy.mode is BackupMode.PAUSE
+            ids = await (self._save_paused(directories) if is_paused else self._save_files(directories))
+            if _inodes(directories.values()) != before:
+                raise precondition("the volume was replaced or removed during the backup: try again")
+        except SwarmError:
+            for repository in self._repositories.values():
+                await repository.discard_backup()
+            raise
+        return ids
+
+    async def _save_paused(self, directories: Mapping[str, Path]) -> list[str]:
+        """Save the files while their writers run, and then again, which is much faster, while they are paused.
+
+        If this worker dies during the pause, restic dies with it, and the next worker resumes the containers.
+        """
+        if await self._writers():
+            await self._save_files(directories, is_warm_up=True)
+        writers = await self._writers()
+        async with AsyncExitStack() as pauses:
+            try:
+                async with asyncio.timeout(self._policy.max_pause_s if writers else None):
+                    for container_id in writers:
+                        await pauses.enter_async_context(paused(self._api, container_id))
+                    ids = await self._save_files(directories)
+            except TimeoutError as error:
+                limit = format_duration(self._policy.max_pause_s)
+                raise precondition(
+                    f"the latest changes could not be saved within a pause of {limit}: use --backup-dump for a "
+                    "database, or raise --backup-max-pause"
+                ) from error
+            if not (await self._writers()).items() <= writers.items():
+                raise precondition("a container started on the volume during the backup: try again")
+        return ids
+
+    async def _save_files(self, directories: Mapping[str, Path], *, is_warm_up: bool = False) -> list[str]:
+        def save(name: str, path: Path) -> asyncio.Task[str]:
+            # From the parent, so that the snapshot has the owner and the mode of the volume's own directory.
+            wrapper = confined_to(path.parent, writable=False)
+            return group.create_task(self._repositories[name].save_directory(path.name, wrapper, is_warm_up=is_warm_up))
+
+        with unwrap_exception_group():
+            async with asyncio.TaskGroup() as group:
+                tasks = [save(name, path) for name, path in directories.items()]
+        return [task.result() for task in tasks]
+
+    async def _writers(self) -> dict[str, int]:
+        """Return the pid of each running container that can write to one of the volumes, by the container's id."""
+        names = self._repositories.keys()
+        users = {user for name in names for user in (await self._volumes.get(name)).used_by}
+        known = users & {*self._api.manager.records, *self._api.runner.assignments}
+        return {
+            container.id: container.state.pid
+            for container in map(self._api.get, sorted(known))
+            if container.state.pid and not _only_reads(container, names)
+        }
+
+
+def _only_reads(container: Container, names: Collection[str]) -> bool:
+    """A mount whose source has a placeholder may be any of the volumes."""
+    mounts = [mount for mount in container.mounts if mount.source in names or "{{" in mount.source]
+    return bool(mounts) and all(mount.read_only for mount in mounts)
+
+
+def _inodes(directories: Collection[Path]) -> list[int]:
+    return [path.stat().st_ino if path.exists() else 0 for path in directories]

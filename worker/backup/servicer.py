@@ -1,0 +1,111 @@
+"""The NodeBackups gRPC service on node.sock. Its implementation is imported on first use.
+
+Each call lasts as long as its work, and cancelling the call stops the work. So nothing is left to adopt after a leader
+change or a restart: the leader calls again, and restic does not upload again what it has already stored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
+
+from swarmpy.api.v1 import backups_pb2 as pb
+from swarmpy.api.v1 import backups_pb2_grpc
+from swarmpy.clock import Clock
+from swarmpy.errors import precondition
+from swarmpy.ids import new_id
+from swarmpy.model.backup import BackupPoint, select_point
+from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.worker.machine.host import NodeEnvironment
+
+if TYPE_CHECKING:
+    from swarmpy.restic.repository import Repository
+    from swarmpy.worker.standalone.api import ContainerApi
+    from swarmpy.worker.volume.api import VolumeApi
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+
+class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
+    """`containers` is None on a node that cannot run containers, which can still fetch the swarm's state."""
+
+    def __init__(self, node_env: NodeEnvironment, containers: ContainerApi | None, clock: Clock) -> None:
+        self._node_env, self._containers, self._clock = node_env, containers, clock
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def SaveVolumes(self, request: pb.SaveVolumesRequest, context: Any) -> pb.SaveVolumesResponse:
+        from swarmpy.worker.backup.save import VolumeSaver
+
+        api, volumes = await self._apis()
+        async with AsyncExitStack() as stack:
+            run_id = new_id(os.urandom)
+            repositories = {
+                one.volume: await stack.enter_async_context(self._open(one, run_id)) for one in request.repositories
+            }
+            saver = VolumeSaver(api, volumes, repositories, from_proto(request.policy, BackupPolicy))
+            response = pb.SaveVolumesResponse()
+            for saved in await saver.save(request.task_id):
+                fill(response.backups.add(), saved)
+            return response
+
+    async def VerifyBackup(self, request: pb.VerifyBackupRequest, context: Any) -> pb.NodeBackupsResponse:
+        async with self._open(request.repository) as repository:
+            await repository.verify(from_proto(request.point, BackupPoint), prune=request.prune)
+        return pb.NodeBackupsResponse()
+
+    async def RestoreFiles(self, request: pb.RestoreFilesRequest, context: Any) -> pb.NodeBackupsResponse:
+        from swarmpy.worker.backup.restore import restore_files
+        from swarmpy.worker.backup.save import data_directory
+
+        _, volumes = await self._apis()
+        async with self._open(request.repository) as repository:
+            await repository.points()  # fails soon if this node cannot reach the target
+            data = await data_directory(volumes, request.destination)
+            await restore_files(repository, from_proto(request.point, BackupPoint), data, self._clock)
+        return pb.NodeBackupsResponse()
+
+    async def LoadDump(self, request: pb.LoadDumpRequest, context: Any) -> pb.NodeBackupsResponse:
+        from swarmpy.worker.backup.commands import run_restore
+
+        (api, _), point = await self._apis(), from_proto(request.point, BackupPoint)
+        async with self._open(request.repository) as repository:
+            await repository.points()
+            async with repository.read_stream(point) as dump:
+                await run_restore(api, request.task_id, tuple(request.command), dump, point.size_bytes)
+        return pb.NodeBackupsResponse()
+
+    async def FetchState(self, request: pb.FetchStateRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
+        from swarmpy.restic.process import CHUNK_BYTES
+
+        await context.send_initial_metadata(())
+        async with self._open(request.repository) as repository:
+            point = select_point(await repository.points(), "the swarm's state", at=request.at)
+            async with repository.read_stream(point) as state:
+                while chunk := await state.read(CHUNK_BYTES):
+                    await context.write(pb.StateChunk(data=chunk))
+
+    @asynccontextmanager
+    async def _open(self, message: pb.RepositoryAccess, run_id: str = "") -> AsyncIterator[Repository]:
+        """Open a repository for one call at a time: that of a deposed leader may not have been cancelled yet."""
+        from swarmpy.restic.repository import open_repository
+
+        access, env = from_proto(message, RepositoryAccess), self._node_env
+        async with (
+            self._locks.setdefault(access.volume, asyncio.Lock()),
+            open_repository(access, env.state_dir, env.hostname, run_id) as repository,
+        ):
+            yield repository
+
+    async def _apis(self) -> tuple[ContainerApi, VolumeApi]:
+        if self._containers is None:
+            raise precondition("the node cannot run containers, so it has no volumes: see `swarmpy info` there")
+        from swarmpy.worker.volume.api import VolumeApi
+
+        await self._containers.pauses_recovered.wait()
+        return self._containers, VolumeApi(self._containers.containers.volume_catalog)
