@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
 
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy.volume_affinity import expand_source
@@ -18,7 +19,10 @@ from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
+from swarmpy.model.upgrade import version_key
 from swarmpy.model.volume_claim import VolumeClaim
+
+_FIRST_RELEASE: Final = (0, 4)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +40,7 @@ class Covered:
     service: Service | None = None
     claim: VolumeClaim | None = None
     problem: str = ""
+    labels: Mapping[str, str] = field(default_factory=dict)
 
 
 def coverage(view: StoreView) -> dict[str, Covered]:
@@ -80,15 +85,17 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:
     policy = service.spec.backup
     assert policy is not None
     target = find_target(view, policy.target)
+    mounts = data_in_use(view, service)
     by_volume: dict[str, list[VolumeClaim]] = {}
-    for claim, mount in data_in_use(view, service).items():
+    for claim, mount in mounts.items():
         if not claim.is_directory and not mount.driver_options:
             by_volume.setdefault(claim.source, []).append(claim)
     for name, claims in by_volume.items():
-        yield Covered(name, policy, target, service, claims[0], _problem(policy, target, claims))
+        labels = {key: value for key, value in mounts[claims[0]].labels.items() if "{{" not in value}
+        yield Covered(name, policy, target, service, claims[0], _problem(view, policy, target, claims), labels)
 
 
-def _problem(policy: BackupPolicy, target: BackupTarget | None, claims: Sequence[VolumeClaim]) -> str:
+def _problem(view: StoreView, policy: BackupPolicy, target: BackupTarget | None, claims: Sequence[VolumeClaim]) -> str:
     if target is None:
         return missing_target(policy.target)
     if target.is_read_only:
@@ -99,4 +106,7 @@ def _problem(policy: BackupPolicy, target: BackupTarget | None, claims: Sequence
             f"the replicas have different data under this name (on {nodes}): put {{{{.Task.Slot}}}} in the volume's "
             "name, or keep the replicas on one node"
         )
+    node = view.get(NODES, claims[0].node_id)
+    if node is not None and () < version_key(node.description.engine_version) < _FIRST_RELEASE:
+        return f"node {node.name} runs release {node.description.engine_version}, which makes no backups: upgrade it"
     return ""

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -38,6 +39,9 @@ OVERDUE_AFTER_S: Final = 3600.0
 """How long after its scheduled time a backup may still be missing, in addition to the time that the last one took."""
 FORGET_AFTER_S: Final = 90 * 86400.0
 """How long the status of a volume outlasts its last backup once no more are scheduled. The backups themselves stay."""
+
+_is_too_far_ahead: Final = lru_cache(256)(is_too_far_ahead)
+"""Called for every volume in every pass, with the start of the present minute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,13 +81,13 @@ def reconciled(status: BackupStatus | None, covered: Covered, now: float) -> Bac
     target = "" if covered.target is None else covered.target.name
     if target != status.target:
         status = replace(_unscheduled(status), target=target, latest=None)
-    if schedule.cron != status.schedule or is_too_far_ahead(schedule, status.backup.next_at, now):
+    if schedule.cron != status.schedule or _is_too_far_ahead(schedule, status.backup.next_at, now - now % 60):
         next_at = now if claim is None else next_run_after(schedule, now)
         backup = replace(status.backup, next_at=next_at)
         status = replace(status, schedule=schedule.cron, backup=backup, overdue_at=next_at + OVERDUE_AFTER_S)
     if service is not None and claim is not None:
         status = replace(status, volume=claim.source, service=service.name, stack=service.stack, node=claim.node_name)
-    return replace(status, problem=covered.problem)
+    return replace(status, problem=covered.problem, labels=dict(covered.labels))
 
 
 def retired(status: BackupStatus, has_target: bool, now: float) -> BackupStatus | None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import precondition
 from swarmpy.manager.backups.lost_data import is_lost
-from swarmpy.manager.policy.volume_users import current_claims, data_nodes, volume_users
+from swarmpy.manager.policy.volume_users import current_claims, data_nodes
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -89,29 +89,28 @@ def adopt(tx: Transaction, found: Sequence[LostData]) -> None:
 
 
 def _completed(view: StoreView, backup: RestoredBackup, volume: str) -> RestoredBackup:
-    """Return a backup with what is taken from its service: the volume's labels, and the way to load a dump."""
-    services = _services(view, (volume, backup.volume))
-    mounts = (mount for service in services for mount in backed_up_mounts(service.spec.task))
-    labels = next((mount.labels for mount in mounts if mount.source == volume or "{{" in mount.source), {})
-    loader = next((one for one in services if one.spec.backup and one.spec.backup.restore_command), None)
-    if backup.point.is_stream and loader is None:
-        raise precondition(
-            f"backup {backup.point.short_id} is a dump, which needs a service with volume {volume} and a restore "
-            "command: deploy it first, with no replicas"
-        )
-    return replace(backup, labels=labels, service_id=loader.id if loader and backup.point.is_stream else "")
+    """Return a backup with the labels of the new volume and, for a dump, the service that loads it."""
+    status = view.get(BACKUPS, volume)
+    backup = replace(backup, labels={} if status is None else status.labels)
+    if not backup.point.is_stream:
+        return backup
+    for service in (*_writers(view, volume), *_writers(view, backup.volume)):
+        if service.spec.backup is not None and service.spec.backup.restore_command:
+            return replace(backup, service_id=service.id)
+    raise precondition(
+        f"backup {backup.point.short_id} is a dump, which needs a service with volume {volume} and a restore command: "
+        "deploy it first, with no replicas"
+    )
 
 
-def _services(view: StoreView, volumes: Sequence[str]) -> list[Service]:
-    """Return the services that write to the volumes, running or not, in the order of the volumes."""
-    found = []
-    for volume in volumes:
-        names = {claim.service for claim in current_claims(view, (volume,))}
-        names |= {user.version.name.casefold() for user in volume_users(view, (volume,))}
-        found += [
-            service
-            for service in view.all(SERVICES)
-            if service.name.casefold() in names
-            or any(mount.source == volume for mount in backed_up_mounts(service.spec.task))
-        ]
-    return found
+def _writers(view: StoreView, volume: str) -> list[Service]:
+    """Return the services that have written to a volume, or would if they had replicas."""
+    names = {claim.service for claim in current_claims(view, (volume,))}
+    if (status := view.get(BACKUPS, volume)) is not None:  # a per-slot volume that was removed with its stack
+        names.add(status.service.casefold())
+    return [
+        service
+        for service in view.all(SERVICES)
+        if service.name.casefold() in names
+        or any(mount.source == volume for mount in backed_up_mounts(service.spec.task))
+    ]

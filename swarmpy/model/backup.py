@@ -149,6 +149,7 @@ class BackupStatus(Model, frozen=True):
         target: the target's name.
         problem: why the present settings allow no backup, with the fix.
         latest: the last successful backup.
+        labels: those of the volume, which a restore gives it again. They name the stack that owns it.
         overdue_at: the Unix time from which the lack of a newer backup is an issue.
     """
 
@@ -167,6 +168,7 @@ class BackupStatus(Model, frozen=True):
     version: int = 0
     updated_at: float = 0.0
     problem: str = ""
+    labels: dict[str, str] = {}
 
     @property
     def name(self) -> str:

@@ -301,6 +301,26 @@ Global___WorkStatus: _TypeAlias = WorkStatus  # noqa: Y015
 class BackupStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class LabelsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
@@ -316,6 +336,7 @@ class BackupStatus(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     UPDATED_AT_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     volume: _builtins.str
     """empty: the swarm's state"""
@@ -336,6 +357,8 @@ class BackupStatus(_message.Message):
     def trial(self) -> Global___WorkStatus: ...
     @_builtins.property
     def latest(self) -> Global___BackupPoint: ...
+    @_builtins.property
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
         self,
         *,
@@ -354,10 +377,11 @@ class BackupStatus(_message.Message):
         version: _builtins.int = ...,
         updated_at: _builtins.float = ...,
         problem: _builtins.str = ...,
+        labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "latest", b"latest", "trial", b"trial"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "id", b"id", "latest", b"latest", "node", b"node", "overdue_at", b"overdue_at", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "stack", b"stack", "target", b"target", "trial", b"trial", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "id", b"id", "labels", b"labels", "latest", b"latest", "node", b"node", "overdue_at", b"overdue_at", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "stack", b"stack", "target", b"target", "trial", b"trial", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -20,8 +20,9 @@ from swarmpy.manager.raft.types import ConfState, LogMetadata
 from swarmpy.manager.recovery.recover import recover
 from swarmpy.manager.recovery.source import RecoverySource, read_log
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NODES, UPGRADES
+from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, CONFIGS, NODES, UPGRADES, VOLUME_CLAIMS
 from swarmpy.model import features
+from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
@@ -29,6 +30,7 @@ from swarmpy.model.reboot import NodeReboot
 from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.upgrade import UPGRADE_ID, NodeUpgrade, Upgrade
+from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.security.identity import Identity
 from tests.support.clock import FakeClock
 from tests.support.recovery import CrashingDisk, SimulatedCrash, counting_bytes, make_sealer, write_log
@@ -196,6 +198,23 @@ def test_snapshot_file_is_restored_on_a_new_node(directory: Path, snapshot: byte
         "first remove the `manager` directory from each one's state directory",
     )
     assert names(directory) == ["place.msgpack", "raft", "raft-key"]
+
+
+@pytest.mark.parametrize("has_target", [False, True])
+async def test_a_restored_swarm_with_backups_waits_for_its_data_and_writes_to_no_target(
+    directory: Path, has_target: bool
+) -> None:
+    async with running_store() as store:
+        await fill(store)
+        await put(store, VOLUME_CLAIMS, VolumeClaim("db/1/w1/db", "db", 1, "db", "w1"))
+        if has_target:
+            await put(store, BACKUP_TARGETS, BackupTarget("t1", "main", "/mnt/backups"))
+        write_atomic(directory / STATE_FILE, b"".join([piece async for piece in save_snapshot(store, 6, NOW_S)]))
+    give(directory, RESTORE)
+    run(directory, who=identity("n9"))
+    state = opened(directory)[0].state
+    assert [claim.is_pinned for claim in state.rows(VOLUME_CLAIMS).all()] == [has_target]
+    assert [target.is_read_only for target in state.rows(BACKUP_TARGETS).all()] == [True] * has_target
 
 
 def test_same_order_is_executed_once(directory: Path, entries: list[bytes]) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from swarmpy.api.v1 import backups_pb2, node_pb2
 from swarmpy.api.v1 import containers_pb2 as pb
-from swarmpy.api.v1 import node_pb2
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.session.tunnels.policy import check_first_request, check_method
 
@@ -42,6 +42,11 @@ def test_managers_cannot_run_containers_or_change_membership():
     allowed = {method.name for method in containers.methods if is_allowed(method)}
     assert allowed == {"List", "Get", "Stats", "Events", "Remove", *TASK_REQUESTS}
     assert not any(map(is_allowed, node.methods))
+
+
+def test_only_the_nodes_own_admin_fetches_the_state_of_a_swarm():
+    methods = backups_pb2.DESCRIPTOR.services_by_name["NodeBackups"].methods
+    assert [method.name for method in methods if not is_allowed(method)] == ["FetchState"]
 
 
 @pytest.mark.parametrize("method", TASK_REQUESTS)

@@ -1,0 +1,45 @@
+"""A restore of files replaces the volume's directory only when it is complete, and never fills the disk."""
+
+import asyncio
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from swarmpy.errors import SwarmError
+from swarmpy.model.backup import BackupPoint
+from swarmpy.worker.backup.restore import MIN_FREE_BYTES, restore_files
+from tests.support.clock import FakeClock
+
+POINT = BackupPoint(id="a", size_bytes=5 << 30)
+
+
+@pytest.fixture
+def data(tmp_path, monkeypatch):
+    set_free_space(monkeypatch, 2 * MIN_FREE_BYTES)
+    (tmp_path / "_data").mkdir()
+    return tmp_path / "_data"
+
+
+def set_free_space(monkeypatch, free_bytes):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free_bytes))
+
+
+async def test_a_restore_stops_before_the_disk_is_full(data, monkeypatch):
+    async def restore_directory(point, wrapper):
+        (data.parent / "_restore/_data/half").mkdir(parents=True)
+        await asyncio.Event().wait()
+
+    set_free_space(monkeypatch, MIN_FREE_BYTES - 1)
+    with pytest.raises(SwarmError, match=r"the backup has 5GiB.* --node"):
+        await restore_files(SimpleNamespace(restore_directory=restore_directory), POINT, data, FakeClock())
+    assert not list(data.iterdir())
+
+
+async def test_a_backup_cannot_make_the_volume_a_link_to_another_directory(data):
+    async def restore_directory(point, wrapper):
+        (data.parent / "_restore/_data").symlink_to(data.parent)
+
+    with pytest.raises(SwarmError, match="cannot restore into"):
+        await restore_files(SimpleNamespace(restore_directory=restore_directory), POINT, data, FakeClock())
+    assert not data.is_symlink()
