@@ -46,6 +46,7 @@ nav:
           - networks.md
       - Data:
           - volumes.md
+          - moving-volumes.md
           - databases.md
           - secrets.md
           - images.md

@@ -47,7 +47,7 @@ class IssueAdvice(NamedTuple):
 
 def for_down_node(node: Node, *, has_data: bool = False) -> IssueAdvice:
     name = _node_argument(node)
-    remove = f"`swarmpy node rm {name}`"
+    remove = f"`swarmpy node rm {'--force ' if has_data else ''}{name}`"
     if node.manager is not None:
         remove = f"`swarmpy node demote {name}` and {remove}"
     if has_data:

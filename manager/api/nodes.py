@@ -13,7 +13,9 @@ from swarmpy.manager.api.containers import delete_node_attachments
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.maintenance.drain_impact import drain_impact
 from swarmpy.manager.policy.data_moves import node_warnings, replica_data
+from swarmpy.manager.policy.volume_users import only_copies
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -21,7 +23,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
-from swarmpy.model.node import Node, NodeSpec, with_spec
+from swarmpy.model.node import DrainImpact, Node, NodeSpec, with_spec
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.model.validate import validate_node_spec
@@ -61,6 +63,10 @@ class NodesApi:
         node = find_node(view, ref)
         return node_warnings(view, node, None if spec is None else replace(node, spec=spec))
 
+    def drain_impact(self, ref: str, *, moves_volumes: bool) -> DrainImpact:
+        view = self._store.view()
+        return drain_impact(view, find_node(view, ref), moves_volumes=moves_volumes)
+
     async def update(self, node_id: str, version: int, spec: NodeSpec, request_id: str) -> Node:
         """Replace a node's spec.
 
@@ -90,7 +96,8 @@ class NodesApi:
         """Take a node out of the cluster: its certificate is refused from now on. Returns its id.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION for a manager, or for a node that is not DOWN unless forced.
+            SwarmError: FAILED_PRECONDITION for a manager; unless forced, for a node that is not DOWN or has the only
+                copy of a replica's data.
         """
 
         def change(tx: Transaction) -> str:
@@ -101,6 +108,8 @@ class NodesApi:
                 raise precondition(
                     f"node {node.name} is not down: run `swarmpy swarm leave` on it first, or use --force"
                 )
+            if not force:
+                _check_no_data_is_abandoned(tx, node)
             tx.delete(NODES, node.id)
             delete_node_attachments(tx, node.id, MAX_CHANGES - 1)
             return node.id
@@ -109,6 +118,16 @@ class NodesApi:
         while await self._store.update(lambda tx: delete_node_attachments(tx, removed)):
             pass
         return removed
+
+
+def _check_no_data_is_abandoned(view: StoreView, node: Node) -> None:
+    if claims := only_copies(view, node.id):
+        first, more = claims[0], f" and {len(claims) - 1} more" if len(claims) > 1 else ""
+        raise precondition(
+            f"node {node.name} has the only up-to-date copy of {first.label} of {first.service}.{first.slot}{more}: "
+            f"bring the node back and run `swarmpy node drain --move-volumes {node.name}`, restore the data on "
+            "another node, or use --force to give it up"
+        )
 
 
 def _check_promotion(view: StoreView, node: Node) -> None:

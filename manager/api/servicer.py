@@ -18,6 +18,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
+from swarmpy.manager.api.command_runs import run_spec
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi, without_data
 from swarmpy.manager.api.data_overrides import acknowledge_data, override_member_wait, release_claims
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
@@ -171,6 +172,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def GetRebootImpact(self, request: pb.GetRebootImpactRequest, context: Any) -> pb.GetNodeImpactResponse:
         return pb.GetNodeImpactResponse(warnings=self._reboots.check(request.refs, force=request.force))
 
+    async def GetDrainImpact(self, request: pb.GetDrainImpactRequest, context: Any) -> pb.DrainImpact:
+        return cast(pb.DrainImpact, to_proto(self._nodes.drain_impact(request.ref, moves_volumes=request.move_volumes)))
+
     async def RebootNodes(self, request: pb.RebootNodesRequest, context: Any) -> pb.RebootNodesResponse:
         await self._reboots.start(request.refs, checked_request_id(request), request.unlock_key, force=request.force)
         return pb.RebootNodesResponse()
@@ -184,6 +188,14 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             spec, checked_request_id(request), _auth(request), request.deploy_id, take_routes=request.take_routes
         )
         return pb.CreateServiceResponse(service=_service_to_proto(service), warnings=warnings)
+
+    async def RunCommand(self, request: pb.RunCommandRequest, context: Any) -> pb.CreateServiceResponse:
+        service = self._services.get(request.ref)
+        spec = run_spec(unfiltered(self._store.view()), service, request.slot, request.command)
+        job, _ = await self._services.create(
+            spec, checked_request_id(request), self._services.version(service).pull_auth
+        )
+        return pb.CreateServiceResponse(service=_service_to_proto(job))
 
     async def GetService(self, request: pb.GetServiceRequest, context: Any) -> pb.GetServiceResponse:
         service = self._services.get(request.ref)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from swarmpy.api.v1 import transfers_pb2 as pb
@@ -47,7 +47,8 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
             volumes = requests.volumes_used_with(view, request.name, source)
             transfer = VolumeTransfer(id=new_id(self._random_bytes), volumes=volumes, old_node_id=source)
             target = find_node(view, request.to_node).id if request.to_node else ""
-            return self._destinations.choose(view, transfer, target, lambda node: (_wanted_tasks(view, node.id),))
+            services = {user.task.service_id for user in affected_users(view, transfer)}
+            return self._destinations.choose(view, transfer, target, lambda node: _task_counts(view, node.id, services))
 
         return await self._start(request, build)
 
@@ -108,8 +109,10 @@ def _several_copies(view: StoreView, volume: str, node_ids: Sequence[str]) -> st
     return f"the replicas have separate copies of volume {volume} on the nodes {', '.join(names)}"
 
 
-def _wanted_tasks(view: StoreView, node_id: str) -> int:
-    return sum(task.is_wanted for task in view.find(TASKS, "node_id", node_id))
+def _task_counts(view: StoreView, node_id: str, service_ids: Collection[str]) -> tuple[int, int]:
+    """Return how many tasks of some services a node has, and how many in all."""
+    tasks = [task for task in view.find(TASKS, "node_id", node_id) if task.is_wanted]
+    return sum(task.service_id in service_ids for task in tasks), len(tasks)
 
 
 def _response(transfer: VolumeTransfer, replicas: Sequence[str] = ()) -> pb.TransferResponse:

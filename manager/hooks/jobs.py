@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from swarmpy.manager.policy.command_jobs import command_job
 from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -16,19 +17,9 @@ from swarmpy.model.release import UpdateHook
 from swarmpy.model.release_progress import release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import EndpointSpec, Healthcheck, Mount, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig
-from swarmpy.model.states import (
-    EndpointMode,
-    ModeKind,
-    NodeState,
-    RestartCondition,
-    RunState,
-    Runtime,
-    UpdateOrder,
-    VolumeAffinity,
-)
+from swarmpy.model.spec import ServiceSpec, UpdateConfig
+from swarmpy.model.states import NodeState, RunState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.template.scan import substitute
 from swarmpy.units import format_duration
 
 
@@ -55,34 +46,13 @@ def can_start(view: StoreView, service: Service) -> bool:
 
 
 def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:
-    """Return the spec of the job: the service's task with another command, and nothing that attracts traffic."""
-    spec, task, placement = service.spec, service.spec.task, service.spec.task.placement
-    entrypoint = task.container.command if task.runtime is Runtime.CONTAINER else ()
-    container = replace(
-        task.container,
-        command=entrypoint,
-        args=hook.command,
-        healthcheck=Healthcheck(test=("NONE",)),
-        readiness=None,
-        mounts=tuple(_with_source_of(service, mount) for mount in task.container.mounts),
-    )
+    """Return the spec of the job that runs a service's hook."""
+    placement = service.spec.task.placement
     if placement.volume_affinity is not VolumeAffinity.NONE:  # a migration of an empty volume must not succeed
         placement = replace(placement, volume_affinity=VolumeAffinity.REQUIRE)
-    task = replace(
-        task,
-        container=container,
-        placement=placement,
-        networks=tuple(replace(attachment, aliases=()) for attachment in task.networks),
-        restart=RestartPolicy(condition=RestartCondition.NONE),
-    )
-    return ServiceSpec(
-        name=hook_job_name(spec.name),
-        labels=spec.labels,
-        task=task,
-        mode=ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1),
-        update=UpdateConfig(order=UpdateOrder.START_FIRST),  # or it would wait for the old task to leave the volume
-        endpoint=EndpointSpec(mode=EndpointMode.DNSRR),
-    )
+    spec = command_job(service, hook_job_name(service.name), hook.command, placement)
+    # With stop-first, it would wait for the old task to leave the volume.
+    return replace(spec, update=UpdateConfig(order=UpdateOrder.START_FIRST))
 
 
 def start_hook(tx: Transaction, service: Service, job_id: str, now_s: float) -> None:
@@ -146,12 +116,6 @@ def end_hook(tx: Transaction, service: Service, run: HookRun) -> None:
     if job is not None and job.runs[-1].is_active:
         stopped = replace(job.runs[-1], state=RunState.REPLACED, ended_at=run.ended_at, message=run.message)
         tx.update(SERVICES, replace(job, runs=(stopped,), updated_at=run.ended_at))
-
-
-def _with_source_of(service: Service, mount: Mount) -> Mount:
-    """Fill in the service's id and name, for which a worker might use the job's and so mount an empty volume."""
-    values = {".Service.ID": service.id, ".Service.Name": service.name}
-    return replace(mount, source=substitute(mount.source, lambda text: values.get(text[2:-2].strip(), text)))
 
 
 def _describe_failure(task: Task) -> str:

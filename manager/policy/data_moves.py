@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -91,13 +91,20 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
     return bounded(warnings)
 
 
-def node_warnings(view: StoreView, node: Node, changed: Node | None) -> list[str]:
-    """Return which data a change of a node leaves behind, and which services it stops. None removes the node."""
+def node_warnings(
+    view: StoreView, node: Node, changed: Node | None, *, ignored_services: Collection[str] = ()
+) -> list[str]:
+    """Return which data a change of a node leaves behind, and which services it stops. None removes the node.
+
+    Args:
+        ignored_services: the case-folded names of services to leave out.
+    """
     warnings: list[str] = []
     running = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.is_wanted}
     claimed = {claim.service for claim in view.find(VOLUME_CLAIMS, "node_id", node.id)}
     for service in sorted(view.all(SERVICES), key=lambda service: service.name):
-        if is_hook_job(service.name) or (service.id not in running and service.name.casefold() not in claimed):
+        name = service.name.casefold()
+        if is_hook_job(name) or name in ignored_services or (service.id not in running and name not in claimed):
             continue
         placement = service.spec.task.placement
         if changed is not None and (_keeps_tasks(placement, changed) or not _keeps_tasks(placement, node)):

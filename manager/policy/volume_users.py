@@ -6,13 +6,13 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from swarmpy.manager.policy.volume_affinity import expand_source, implied_claims, is_orphaned
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import owner_name
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType
+from swarmpy.model.states import MountType, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.model.volume_transfer import VolumeTransfer
@@ -78,6 +78,27 @@ def data_nodes(view: StoreView, volume: str) -> list[str]:
     claims = current_claims(view, (volume,))
     in_use = [claim for claim in claims if not is_orphaned(view, claim)]
     return sorted({claim.node_id for claim in in_use or claims[-1:]})
+
+
+def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
+    """Return the claims on a node's data that its services would miss, even if they are stopped at the moment.
+
+    That is each slot's newest data, and data that was left behind without a user's acknowledgment.
+    """
+    here = {claim.source for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)}
+    here.update(claim.source for task in view.find(TASKS, "node_id", node_id) for claim in implied_claims(view, task))
+    current = set(current_claims(view, here))
+
+    def is_missed(claim: VolumeClaim) -> bool:
+        for service in view.find(SERVICES, "name", claim.service):
+            setting = service.spec.task.placement.volume_affinity
+            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting):
+                return False  # a cache, or a directory that may well be on a shared file system
+            return claim.is_left_behind or (claim in current and not claim.is_released)
+        return False
+
+    found = (claim for claim in claims_on(view, here) if claim.node_id == node_id and is_missed(claim))
+    return sorted(found, key=lambda claim: claim.id)
 
 
 def active_transfer(view: StoreView, volume: str) -> VolumeTransfer | None:

@@ -23,7 +23,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.volume_users import VolumeUser
+from swarmpy.manager.policy.volume_affinity import has_affinity
+from swarmpy.manager.policy.volume_users import VolumeUser, volume_users
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -62,20 +63,22 @@ def failed(transfer: VolumeTransfer, error: str) -> VolumeTransfer:
 
 def stop_wait(view: StoreView, transfer: VolumeTransfer) -> str:
     """Return what a transfer waits for before it stops any task; empty if nothing."""
-    users = [user for user in claims.affected_users(view, transfer) if user.task.is_wanted]
+    users = [user for user in claims.affected_users(view, transfer) if not is_away(view, user.task.node_id)]
+    is_move = transfer.kind is TransferKind.MOVE
+    if is_move:  # the pending job of a `service run` is tied to the old node, and would find no data there
+        pending = (user for user in volume_users(view, transfer.volumes) if not user.task.node_id)
+        users += (user for user in pending if not has_affinity(user.version))
     for user in users:
         service = view.get(SERVICES, user.task.service_id)
-        if service is None or is_away(view, user.task.node_id):
+        if service is None or not user.task.is_wanted:
             continue
         if service.spec.mode.kind.is_job:
             return f"waits for the job {service.name} to finish"
-        if transfer.kind is TransferKind.MOVE and user.task.is_endpoint and has_members(service.spec):
+        if is_move and user.task.is_endpoint and has_members(service.spec):
             tasks = view.find(TASKS, "service_id", service.id)
             missing = missing_members(service, tasks, lambda one: one.is_endpoint and not is_away(view, one.node_id))
-            if missing:
-                return (
-                    f"waits for {member_names(service.name, sorted(missing))} to be ready before it stops {user.name}"
-                )
+            if names := member_names(service.name, sorted(missing)):
+                return f"waits for {names} to be ready before it stops {user.name}"
     return ""
 
 

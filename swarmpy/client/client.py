@@ -225,6 +225,21 @@ class Client:
 
         return streams.logs(self._control, self._call, ref, follow=follow, tail=tail, since=since, until=until)
 
+    async def drain(self, ref: str, *, on_wait: Callable[[str], None] = lambda message: None) -> list[str]:
+        """Set a node's availability to drain, and wait until its tasks have left and their replacements are ready.
+
+        Returns the replicas that have found no other node, each with the reason. Volumes stay on the node.
+
+        Args:
+            on_wait: a callback for each change in what the drain waits for.
+
+        Raises:
+            SwarmError: DEADLINE_EXCEEDED if the drain has made no progress for ten minutes; it then continues.
+        """
+        from swarmpy.client.drain import drain
+
+        return await drain(self, self._call.clock, ref, on_wait)
+
     async def converge(
         self, service: Service, *, rollback: bool = False, show: Callable[[Progress], None] = lambda progress: None
     ) -> Progress:

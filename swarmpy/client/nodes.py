@@ -11,7 +11,7 @@ from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NodeFilter
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.node import DrainImpact, Node, NodeSpec
 from swarmpy.rpc.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
@@ -83,6 +83,17 @@ class Nodes:
         response = await self._call(self._stub.UpdateNode, request, timeout_s)
         return from_proto(response.node, Node)
 
+    async def drain_impact(
+        self, ref: str, *, move_volumes: bool = False, timeout_s: float | None = None
+    ) -> DrainImpact:
+        """Return what `Client.drain` would interrupt, and which volumes are on the node. Nothing is changed.
+
+        Args:
+            move_volumes: assume that those volumes are moved first, with `Transfers.move`.
+        """
+        request = pb.GetDrainImpactRequest(ref=ref, move_volumes=move_volumes)
+        return from_proto(await self._call(self._stub.GetDrainImpact, request, timeout_s), DrainImpact)
+
     async def check_reboot(
         self, refs: Sequence[str], *, force: bool = False, timeout_s: float | None = None
     ) -> Sequence[str]:
@@ -110,6 +121,6 @@ class Nodes:
         return tuple((await self._call(self._stub.CancelReboots, request, timeout_s)).node_ids)
 
     async def remove(self, ref: str, *, force: bool = False, timeout_s: float | None = None) -> str:
-        """Remove a node that is down (any, with `force`) and return its id."""
+        """Remove a node that is down and has no replica's only data (any, with `force`), and return its id."""
         request = pb.RemoveNodeRequest(request_id=self._call.request_id(), ref=ref, force=force)
         return (await self._call(self._stub.RemoveNode, request, timeout_s)).node_id

@@ -24,6 +24,7 @@ from swarmpy.rpc.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
+    from swarmpy.client.log_lines import LogBatch
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.running_tasks import RunningTask
     from swarmpy.client.task_access import TaskAccess, TaskConnection, TaskSession
@@ -295,6 +296,35 @@ class Services:
         """
         request = pb.ProceedServiceRequest(request_id=self._call.request_id(), ref=ref)
         return from_proto((await self._call(self._stub.ProceedService, request, timeout_s)).service, Service)
+
+    async def run(
+        self,
+        ref: str,
+        command: Sequence[str],
+        *,
+        slot: int = 0,
+        on_output: Callable[[LogBatch], None] = lambda batch: None,
+    ) -> int:
+        """Run a command in a one-off job with a service's image, secrets, networks and volumes; return its exit code.
+
+        The job is removed when the command has ended, or this call is cancelled.
+
+        Args:
+            command: replaces the service's arguments; its entrypoint is kept.
+            slot: the replica whose volumes it mounts; 0 for the first.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if the command did not start, or its outcome is unknown.
+        """
+        from swarmpy.aio.cancellation import run_to_completion
+        from swarmpy.client.command_runs import follow_job
+
+        request = pb.RunCommandRequest(request_id=self._call.request_id(), ref=ref, command=command, slot=slot)
+        job_id = (await self._call(self._stub.RunCommand, request)).service.id
+        try:
+            return await follow_job(self._stub, self._call, job_id, on_output)
+        finally:
+            await run_to_completion(self.remove(job_id))
 
     async def acknowledge(self, ref: str, *, timeout_s: float | None = None) -> tuple[str, ...]:
         """End the issue about data that the service's tasks have left behind, and describe that data. It is kept.

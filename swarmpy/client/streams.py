@@ -84,7 +84,7 @@ async def logs(
             async with aclosing(call.read(lambda: stub.Logs(request), _to_log_batch)) as batches:
                 async for batch in batches:
                     progressed = True
-                    lines = tuple(_skip_duplicates(batch.lines, cursors))
+                    lines = tuple(skip_duplicates(batch.lines, cursors))
                     if lines or batch.warnings:
                         yield msgspec.structs.replace(batch, lines=lines)
             return
@@ -96,7 +96,7 @@ async def logs(
             request.task_since[task_id] = cursor.since
 
 
-def _skip_duplicates(lines: Iterable[LogLine], cursors: Mapping[str, LogCursor]) -> Iterator[LogLine]:
+def skip_duplicates(lines: Iterable[LogLine], cursors: Mapping[str, LogCursor]) -> Iterator[LogLine]:
     """Yield the lines that were not received before, and advance each task's cursor."""
     for task_id, together in groupby(lines, attrgetter("task_id")):
         same = list(together)

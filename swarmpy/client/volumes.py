@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import volumes_pb2 as pb
@@ -57,6 +57,15 @@ class Volumes:
     async def remove(self, name: str, *, force: bool = False) -> None:
         """Remove an unused volume. With `force`, a missing volume is not an error."""
         await self._call(self._stub.Remove, pb.RemoveVolumeRequest(name=name, force=force), PRUNE_TIMEOUT_S)
+
+    async def list_of_stack(self, stack: str) -> Sequence[LocalVolume]:
+        """Return the named volumes that were created for a stack. Its deployers may call this on any node."""
+        response = await self._call(self._stub.ListOfStack, pb.StackVolumeRequest(stack=stack))
+        return [from_proto(volume, LocalVolume) for volume in response.volumes]
+
+    async def remove_of_stack(self, stack: str, name: str) -> None:
+        """Remove one of the volumes of `list_of_stack`, if it is unused."""
+        await self._call(self._stub.RemoveOfStack, pb.StackVolumeRequest(stack=stack, name=name), PRUNE_TIMEOUT_S)
 
     async def prune(
         self, *, every: bool = False, labels: Mapping[str, str] | None = None, kept: Mapping[str, str] | None = None

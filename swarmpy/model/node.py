@@ -98,6 +98,13 @@ class NodeDescription(Model, frozen=True):
     firewall_problems: tuple[str, ...] = ()
 
 
+class DrainImpact(Model, frozen=True):
+    """What a drain of a node would interrupt or leave behind, and the local volumes that its replicas have there."""
+
+    warnings: tuple[str, ...] = ()
+    volumes: tuple[str, ...] = ()
+
+
 class ManagerStatus(Model, frozen=True):
     """A manager's Raft membership, written by the leader's `members` loop and the join handler.
 

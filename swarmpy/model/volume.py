@@ -8,6 +8,7 @@ from typing import Final
 
 from swarmpy.errors import invalid
 from swarmpy.model.base import Model
+from swarmpy.model.spec import STACK_LABEL
 
 LOCAL: Final = "local"
 """The built-in volume driver; all others are plugins."""
@@ -44,6 +45,11 @@ class LocalVolume(Model, frozen=True):
     driver: str = ""
     is_global: bool = False
     size_bytes: int | None = None
+
+
+def owning_stack(labels: Mapping[str, str]) -> str:
+    """Return the stack for which a volume with these labels was created; empty if none."""
+    return labels.get(OWNER_LABEL) or labels.get(STACK_LABEL, "")
 
 
 def is_volume_name(name: str) -> bool:

@@ -118,6 +118,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "RollbackService RollbackStack": Policy(Runs.LEADER, Role.OPERATOR, "roll back services", restores=True),
         "CheckSpec": Policy(Runs.READ, Role.DEPLOYER, "create services"),
         "CreateService": Policy(Runs.LEADER, Role.DEPLOYER, "create services"),
+        "RunCommand": Policy(Runs.LEADER, Role.DEPLOYER, "run commands with a service's settings"),
         "RemoveService": Policy(Runs.LEADER, Role.DEPLOYER, "remove services"),
         "ReleaseService": Policy(Runs.LEADER, Role.DEPLOYER, "start tasks without their volumes"),
         "CreateNetwork RemoveNetwork": Policy(Runs.LEADER, Role.DEPLOYER, "change networks"),
@@ -128,7 +129,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "RotateJoinToken AddJoinToken": Policy(Runs.LEADER, Role.ADMIN, "manage join tokens"),
         "GetUnlockKey": Policy(Runs.READ, Role.ADMIN, "manage the cluster's keys", audit=Audit.CALL),
         "RotateRoot RotateUnlockKey": Policy(Runs.LEADER, Role.ADMIN, "manage the cluster's keys"),
-        "GetNodeImpact": Policy(Runs.READ, Role.ADMIN, "change nodes"),
+        "GetNodeImpact GetDrainImpact": Policy(Runs.READ, Role.ADMIN, "change nodes"),
         "UpdateNode RemoveNode": Policy(Runs.LEADER, Role.ADMIN, "change nodes"),
         "GetRebootImpact": Policy(Runs.READ, Role.ADMIN, "reboot nodes"),
         "RebootNodes CancelReboots": Policy(Runs.LEADER, Role.ADMIN, "reboot nodes"),
@@ -194,7 +195,12 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "Connect Disconnect Wait Attach Commit": _CHANGE_NODE,
     },
     "Images": {"List Get": _VIEW_NODE, "Pull Push Tag Remove Prune Load Save Login Resolve Tags Search": _CHANGE_NODE},
-    "Volumes": {"List Get": _VIEW_NODE, "Create Remove Prune": _CHANGE_NODE},
+    "Volumes": {
+        "List Get": _VIEW_NODE,
+        "Create Remove Prune": _CHANGE_NODE,
+        "ListOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.CHANGES),
+        "RemoveOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.FIRST_CALL),  # repeated while in use
+    },
     "NodeBackups": {  # the leader calls these, except the last, which no node allows through a tunnel
         "SaveVolumes VerifyBackup RestoreFiles LoadDump FetchState": replace(
             _on_node(Role.ADMIN, "run a node's backups", Audit.CHANGES), user_port=False

@@ -113,6 +113,7 @@ OBJECT_CALLS = {
     "RollbackStack": (OPERATOR, lambda t: {"stack": t.stack}),
     "CheckSpec": (DEPLOYER, lambda t: {"service": t.new(IDLE)}),
     "CreateService": (DEPLOYER, lambda t: {"spec": t.new(IDLE)}),
+    "RunCommand": (DEPLOYER, lambda t: {"ref": t.name("idle"), "command": ["true"]}),
     "ReleaseService": (DEPLOYER, by_ref("idle")),
     "UpdateConfig": (DEPLOYER, update_of_data(ConfigSpec)),
     "UpdateSecret": (DEPLOYER, update_of_data(SecretSpec)),

@@ -82,6 +82,11 @@ async def volume_names(swarm, node) -> list[str]:
 
 async def stop_and_check_rows(swarm, node, tmp_path: Path) -> None:
     await swarm.manager.cli("service", "scale", "shop_db=0")
+
+    async def has_stopped():
+        return not any(task.occupies_node for task in await swarm.client.tasks.list())
+
+    await swarm.until(has_stopped, what="the writer has stopped")
     rows = (data_dir(node) / "rows").read_text().split()
     assert rows == [str(number) for number in range(1, len(rows) + 1)]
     acknowledged = (tmp_path / "rows").read_text().split()
@@ -134,6 +139,30 @@ async def check_that_a_hidden_change_is_copied(swarm, source, target, volume: st
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
     await sender.copy_to(receiver, transfer, volume, checkpoint, is_final=True)
     assert (data_dir(target, transfer.staging_name(volume)) / "files" / "same").read_text() == "TEXT"
+
+
+async def test_a_node_is_drained_with_its_data_and_the_stack_is_removed_with_it(tmp_path):
+    async with OverlaySwarm(3) as swarm:
+        cli = swarm.manager.cli
+        home, other = await deploy(swarm, tmp_path)
+        declined = await cli("node", "drain", home.name, stdin=b"n\n", check=False)
+        assert "shop_db.1 will start on another node with no data" in declined.out
+        assert (declined.status, await current_node(swarm)) == (1, home)
+        drained = await cli("node", "drain", "--move-volumes", home.name, stdin=b"y\n")
+        assert drained.out.endswith(f"{home.name}: drained\n")
+        assert await current_node(swarm) is other
+        await stop_and_check_rows(swarm, other, tmp_path)
+
+        script = "head -n 2 /d/rows; sleep 0.5; echo problem >&2; printf last; exit 3"
+        ran = await cli("service", "run", "shop_db", "--", "sh", "-c", script, check=False)
+        assert (ran.status, ran.out.split(), ran.err) == (3, ["1", "2", "last"], "problem\n")
+        assert [one.service.name for one in await swarm.client.services.list()] == ["shop_db"]
+
+        await swarm.client.on_node(other.name).volumes.create("shop_external")
+        kept = await cli("stack", "rm", "--volumes", "shop", stdin=b"n\n", check=False)
+        assert f"{VOLUME} on node {other.name}" in kept.out and await swarm.client.services.list()
+        await cli("stack", "rm", "--volumes", "--yes", "shop")
+        assert await volume_names(swarm, other) == ["shop_external"]
 
 
 async def test_a_move_survives_killed_processes(tmp_path):

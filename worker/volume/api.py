@@ -15,7 +15,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.labels import PruneFilter
-from swarmpy.model.volume import ANONYMOUS, LOCAL, LocalVolume, find_option_error
+from swarmpy.model.volume import ANONYMOUS, LOCAL, LocalVolume, find_option_error, owning_stack
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively, run_tree_operation
 from swarmpy.worker.volume.catalog import VolumeCatalog, VolumeWithPath
 from swarmpy.worker.volume.store import Volume
@@ -130,6 +130,16 @@ class VolumeApi:
             if not force or error.code is not Code.NOT_FOUND:
                 raise
 
+    async def list_of_stack(self, stack: str, name_prefix: str) -> Sequence[LocalVolume]:
+        """Return the named volumes that were created for a stack and have a prefix."""
+        return [volume for volume in await self.list() if _is_of_stack(volume, stack, name_prefix)]
+
+    async def remove_of_stack(self, stack: str, name_prefix: str, name: str) -> None:
+        """Delete one of the volumes of `list_of_stack`. Raises like `remove`, and NOT_FOUND for any other volume."""
+        if not _is_of_stack(await self.get(name), stack, name_prefix):
+            raise not_found(f"there is no volume {name!r} on this node")
+        await self.remove(name)
+
     async def prune(self, asked: PruneFilter, *, every: bool) -> PrunedVolumes:
         """Delete unused anonymous volumes, with `every` also named ones.
 
@@ -153,6 +163,11 @@ class VolumeApi:
             reclaimed_bytes += size_bytes
             removed.append(volume.name)
         return PrunedVolumes(tuple(removed), reclaimed_bytes)
+
+
+def _is_of_stack(volume: LocalVolume, stack: str, name_prefix: str) -> bool:
+    is_named = ANONYMOUS not in volume.labels and volume.name.startswith(name_prefix)
+    return is_named and bool(stack) and owning_stack(volume.labels) == stack
 
 
 def _to_view(found: VolumeWithPath, usage: VolumeUsage, *, is_global: bool = False) -> LocalVolume:

@@ -19,7 +19,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume import LOCAL, OWNER_LABEL
+from swarmpy.model.volume import LOCAL, OWNER_LABEL, owning_stack
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.records import PluginVolumeRecordStore
@@ -289,7 +289,7 @@ class VolumeCatalog:
 
 def _check_owner(found: Volume, wanted: Volume) -> None:
     """A name does not prove ownership: `shop_eu_data` may have been left by the stack `shop` or by `shop_eu`."""
-    stack, owner = wanted.labels.get(OWNER_LABEL), found.labels.get(OWNER_LABEL) or found.labels.get(STACK_LABEL)
+    stack, owner = wanted.labels.get(OWNER_LABEL), owning_stack(found.labels)
     if stack and owner and owner != stack:
         raise precondition(
             f"volume {found.name} on this node belongs to another stack: use another name, or ask an admin to remove "

@@ -36,6 +36,14 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         await self._api.remove(request.name, force=request.force)
         return pb.RemoveVolumeResponse()
 
+    async def ListOfStack(self, request: pb.StackVolumeRequest, context: Any) -> pb.ListVolumesResponse:
+        volumes = await self._api.list_of_stack(request.stack, request.name_prefix)
+        return pb.ListVolumesResponse(volumes=map(_volume_to_proto, volumes))
+
+    async def RemoveOfStack(self, request: pb.StackVolumeRequest, context: Any) -> pb.RemoveVolumeResponse:
+        await self._api.remove_of_stack(request.stack, request.name_prefix, request.name)
+        return pb.RemoveVolumeResponse()
+
     async def Prune(self, request: pb.PruneVolumesRequest, context: Any) -> pb.PruneVolumesResponse:
         filters = PruneFilter(dict(request.labels), dict(request.kept_labels))
         pruned = await self._api.prune(filters, every=request.all)

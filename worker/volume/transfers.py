@@ -21,8 +21,7 @@ from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.files import sync_file_system
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume import LOCAL, OWNER_LABEL, check_volume_name
+from swarmpy.model.volume import LOCAL, check_volume_name, owning_stack
 from swarmpy.model.volume_transfer import TRANSFER_LABEL, replaced_name, staging_labels, staging_name
 from swarmpy.units import human_bytes
 from swarmpy.worker.concurrency.fairness import run_tree_operation
@@ -66,10 +65,10 @@ class VolumeTransfers:
         """Raise the error that would prevent a swap even after the service tasks have stopped."""
         existing = await self._find_plain(name)
         staged = await asyncio.to_thread(self._store.find, staging_name(name, transfer_id))
-        if existing is not None and staged is not None and len({_stack(existing), _stack(staged)} - {""}) > 1:
+        old, new = (owning_stack(volume.labels) if volume else "" for volume in (existing, staged))
+        if old and new and old != new:
             raise precondition(
-                f"volume {name} on this node belongs to the stack {_stack(existing)}, not to {_stack(staged)}: remove "
-                "it, or choose another node"
+                f"volume {name} on this node belongs to the stack {old}, not to {new}: remove it, or use another node"
             )
         _refuse_users(name, await self._running_users(name) & await self._standalone_users(name))
 
@@ -283,7 +282,3 @@ def _check_space(name: str, directory: Path, needed_bytes: int) -> None:
 def _refuse_users(name: str, users: set[str]) -> None:
     if users:
         raise precondition(f"volume {name} is in use by {format_containers(users)}: remove what uses it first")
-
-
-def _stack(volume: Volume) -> str:
-    return volume.labels.get(OWNER_LABEL) or volume.labels.get(STACK_LABEL, "")

@@ -18,6 +18,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
 from swarmpy.manager.api.tunnels.task_calls import audit_detail, audit_targets, authorize_task_call
+from swarmpy.manager.api.tunnels.volume_calls import STACK_VOLUME_CALLS, authorize_stack_volume_call, volume_targets
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import Node
@@ -88,14 +89,16 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             )
 
     async def _authorized(self, method: str, node: Node, requests: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """Yield a call's requests. Unless the caller is an admin, the first must name a task of its stacks."""
+        """Yield a call's requests. Unless the caller is an admin, the first must name its own task or stack."""
         caller, first = current_caller(), await anext(requests, None)
         if first is None:
             return
-        if not caller.is_admin:
+        if not caller.is_admin and method in STACK_VOLUME_CALLS:
+            first = authorize_stack_volume_call(method, first)
+        elif not caller.is_admin:
             _, first = authorize_task_call(self._store.view(), method, first, node.id)
         if policy_of(method).audit is not Audit.CHANGES:
-            targets = audit_targets(self._store.view(), method, first, node)
+            targets = [*volume_targets(method, first), *audit_targets(self._store.view(), method, first, node)]
             await self._audit.record_access(caller, targets, audit_detail(method, first))
         yield first
         async for data in requests:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import posixpath
 from collections.abc import Mapping
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from swarmpy.api.v1 import containers_pb2, task_access_pb2, transfers_pb2
+from swarmpy.api.v1 import containers_pb2, task_access_pb2
 from swarmpy.errors import SwarmError, invalid, not_found
 from swarmpy.manager.access.admission import check_exec
 from swarmpy.manager.access.caller import current_caller
@@ -31,11 +30,6 @@ _TARGETS: Final[Mapping[str, tuple[Any, str, str]]] = {
     f"{PACKAGE}Containers/Get": (containers_pb2.GetContainerRequest, "", "ref"),
 }
 """For each method: its request's type, the part of the first request that names the task, and the field in it."""
-_VOLUME_REQUESTS: Final[Mapping[str, Any]] = {
-    f"{PACKAGE}VolumeData/Export": transfers_pb2.ExportVolumeRequest,
-    f"{PACKAGE}VolumeData/Import": transfers_pb2.VolumeChunk,
-}
-"""The methods that read or write a volume's files, with the type of their first request, which has its `name`."""
 
 
 def authorize_task_call(view: StoreView, method: str, data: bytes, node_id: str) -> tuple[Task, bytes]:
@@ -60,11 +54,8 @@ def authorize_task_call(view: StoreView, method: str, data: bytes, node_id: str)
 
 
 def audit_targets(view: StoreView, method: str, data: bytes, node: Node) -> list[AuditTarget]:
-    """Return the node of a call and, if its first request names a task, that task and its service, or a volume."""
+    """Return the node of a call and, if its first request names a task, that task and its service."""
     on_node = AuditTarget("node", node.name)
-    if method in _VOLUME_REQUESTS:
-        with contextlib.suppress(DecodeError):  # the node rejects the request
-            return [AuditTarget("volume", _VOLUME_REQUESTS[method].FromString(data).name), on_node]
     if method not in _TARGETS:
         return [on_node]
     try:

@@ -104,6 +104,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetRebootImpactRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.FromString,
                 _registered_method=True)
+        self.GetDrainImpact = channel.unary_unary(
+                '/swarmpy.api.v1.Control/GetDrainImpact',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetDrainImpactRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.DrainImpact.FromString,
+                _registered_method=True)
         self.RebootNodes = channel.unary_unary(
                 '/swarmpy.api.v1.Control/RebootNodes',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesRequest.SerializeToString,
@@ -183,6 +188,11 @@ class ControlStub:
                 '/swarmpy.api.v1.Control/AcknowledgeData',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataResponse.FromString,
+                _registered_method=True)
+        self.RunCommand = channel.unary_unary(
+                '/swarmpy.api.v1.Control/RunCommand',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RunCommandRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CreateServiceResponse.FromString,
                 _registered_method=True)
         self.ExplainService = channel.unary_unary(
                 '/swarmpy.api.v1.Control/ExplainService',
@@ -396,6 +406,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetDrainImpact(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RebootNodes(self, request, context):
         """Queues nodes for a reboot. The leader drains and reboots one at a time.
         """
@@ -497,6 +513,13 @@ class ControlServicer:
 
     def AcknowledgeData(self, request, context):
         """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RunCommand(self, request, context):
+        """Creates a job that runs one command with a service's image, secrets, networks and volumes. The caller removes it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -728,6 +751,11 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetRebootImpactRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.SerializeToString,
             ),
+            'GetDrainImpact': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetDrainImpact,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetDrainImpactRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.DrainImpact.SerializeToString,
+            ),
             'RebootNodes': grpc.unary_unary_rpc_method_handler(
                     servicer.RebootNodes,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebootNodesRequest.FromString,
@@ -807,6 +835,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.AcknowledgeData,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataResponse.SerializeToString,
+            ),
+            'RunCommand': grpc.unary_unary_rpc_method_handler(
+                    servicer.RunCommand,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RunCommandRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CreateServiceResponse.SerializeToString,
             ),
             'ExplainService': grpc.unary_unary_rpc_method_handler(
                     servicer.ExplainService,
@@ -1318,6 +1351,33 @@ class Control:
             _registered_method=True)
 
     @staticmethod
+    def GetDrainImpact(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/GetDrainImpact',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetDrainImpactRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.DrainImpact.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def RebootNodes(request,
             target,
             options=(),
@@ -1739,6 +1799,33 @@ class Control:
             '/swarmpy.api.v1.Control/AcknowledgeData',
             swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RunCommand(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/RunCommand',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.RunCommandRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.CreateServiceResponse.FromString,
             options,
             channel_credentials,
             insecure,

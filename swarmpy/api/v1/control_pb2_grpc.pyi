@@ -52,6 +52,7 @@ class ControlStub:
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     GetRebootImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]
     """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
+    GetDrainImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetDrainImpactRequest, _control_pb2.DrainImpact]
     RebootNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RebootNodesRequest, _control_pb2.RebootNodesResponse]
     """Queues nodes for a reboot. The leader drains and reboots one at a time."""
     CancelReboots: _grpc.UnaryUnaryMultiCallable[_control_pb2.CancelRebootsRequest, _control_pb2.CancelRebootsResponse]
@@ -78,6 +79,8 @@ class ControlStub:
     """Lets an update or a drain that waits for a missing member stop the other members."""
     AcknowledgeData: _grpc.UnaryUnaryMultiCallable[_control_pb2.AcknowledgeDataRequest, _control_pb2.AcknowledgeDataResponse]
     """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted."""
+    RunCommand: _grpc.UnaryUnaryMultiCallable[_control_pb2.RunCommandRequest, _control_pb2.CreateServiceResponse]
+    """Creates a job that runs one command with a service's image, secrets, networks and volumes. The caller removes it."""
     ExplainService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
     CheckSpec: _grpc.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]
@@ -133,6 +136,7 @@ class ControlAsyncStub(ControlStub):
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     GetRebootImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]  # type: ignore[assignment]
     """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
+    GetDrainImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetDrainImpactRequest, _control_pb2.DrainImpact]  # type: ignore[assignment]
     RebootNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.RebootNodesRequest, _control_pb2.RebootNodesResponse]  # type: ignore[assignment]
     """Queues nodes for a reboot. The leader drains and reboots one at a time."""
     CancelReboots: _aio.UnaryUnaryMultiCallable[_control_pb2.CancelRebootsRequest, _control_pb2.CancelRebootsResponse]  # type: ignore[assignment]
@@ -159,6 +163,8 @@ class ControlAsyncStub(ControlStub):
     """Lets an update or a drain that waits for a missing member stop the other members."""
     AcknowledgeData: _aio.UnaryUnaryMultiCallable[_control_pb2.AcknowledgeDataRequest, _control_pb2.AcknowledgeDataResponse]  # type: ignore[assignment]
     """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted."""
+    RunCommand: _aio.UnaryUnaryMultiCallable[_control_pb2.RunCommandRequest, _control_pb2.CreateServiceResponse]  # type: ignore[assignment]
+    """Creates a job that runs one command with a service's image, secrets, networks and volumes. The caller removes it."""
     ExplainService: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]  # type: ignore[assignment]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
     CheckSpec: _aio.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]  # type: ignore[assignment]
@@ -297,6 +303,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
 
     @_abc_1.abstractmethod
+    def GetDrainImpact(
+        self,
+        request: _control_pb2.GetDrainImpactRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.DrainImpact, _abc.Awaitable[_control_pb2.DrainImpact]]: ...
+
+    @_abc_1.abstractmethod
     def RebootNodes(
         self,
         request: _control_pb2.RebootNodesRequest,
@@ -417,6 +430,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.AcknowledgeDataResponse, _abc.Awaitable[_control_pb2.AcknowledgeDataResponse]]:
         """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted."""
+
+    @_abc_1.abstractmethod
+    def RunCommand(
+        self,
+        request: _control_pb2.RunCommandRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.CreateServiceResponse, _abc.Awaitable[_control_pb2.CreateServiceResponse]]:
+        """Creates a job that runs one command with a service's image, secrets, networks and volumes. The caller removes it."""
 
     @_abc_1.abstractmethod
     def ExplainService(

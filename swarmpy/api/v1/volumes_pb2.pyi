@@ -308,6 +308,33 @@ class RemoveVolumeResponse(_message.Message):
 Global___RemoveVolumeResponse: _TypeAlias = RemoveVolumeResponse  # noqa: Y015
 
 @_typing.final
+class StackVolumeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STACK_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NAME_PREFIX_FIELD_NUMBER: _builtins.int
+    stack: _builtins.str
+    name: _builtins.str
+    """only for RemoveOfStack"""
+    name_prefix: _builtins.str
+    """leave out volumes without it; the manager sets it for deployers"""
+    def __init__(
+        self,
+        *,
+        stack: _builtins.str = ...,
+        name: _builtins.str = ...,
+        name_prefix: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "name_prefix", b"name_prefix", "stack", b"stack"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackVolumeRequest: _TypeAlias = StackVolumeRequest  # noqa: Y015
+
+@_typing.final
 class PruneVolumesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -60,6 +60,16 @@ class VolumesStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.PruneVolumesRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.PruneVolumesResponse.FromString,
                 _registered_method=True)
+        self.ListOfStack = channel.unary_unary(
+                '/swarmpy.api.v1.Volumes/ListOfStack',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.StackVolumeRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.ListVolumesResponse.FromString,
+                _registered_method=True)
+        self.RemoveOfStack = channel.unary_unary(
+                '/swarmpy.api.v1.Volumes/RemoveOfStack',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.StackVolumeRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.RemoveVolumeResponse.FromString,
+                _registered_method=True)
 
 
 class VolumesServicer:
@@ -96,6 +106,19 @@ class VolumesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListOfStack(self, request, context):
+        """Like List and Remove, but only for the named volumes that were created for one stack.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveOfStack(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_VolumesServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -123,6 +146,16 @@ def add_VolumesServicer_to_server(servicer, server):
                     servicer.Prune,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.PruneVolumesRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.PruneVolumesResponse.SerializeToString,
+            ),
+            'ListOfStack': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListOfStack,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.StackVolumeRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.ListVolumesResponse.SerializeToString,
+            ),
+            'RemoveOfStack': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveOfStack,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.StackVolumeRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_volumes__pb2.RemoveVolumeResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -261,6 +294,60 @@ class Volumes:
             '/swarmpy.api.v1.Volumes/Prune',
             swarmpy_dot_api_dot_v1_dot_volumes__pb2.PruneVolumesRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_volumes__pb2.PruneVolumesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListOfStack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Volumes/ListOfStack',
+            swarmpy_dot_api_dot_v1_dot_volumes__pb2.StackVolumeRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_volumes__pb2.ListVolumesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveOfStack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Volumes/RemoveOfStack',
+            swarmpy_dot_api_dot_v1_dot_volumes__pb2.StackVolumeRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_volumes__pb2.RemoveVolumeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -38,6 +38,9 @@ class VolumesStub:
     Get: _grpc.UnaryUnaryMultiCallable[_volumes_pb2.GetVolumeRequest, _volumes_pb2.VolumeResponse]
     Remove: _grpc.UnaryUnaryMultiCallable[_volumes_pb2.RemoveVolumeRequest, _volumes_pb2.RemoveVolumeResponse]
     Prune: _grpc.UnaryUnaryMultiCallable[_volumes_pb2.PruneVolumesRequest, _volumes_pb2.PruneVolumesResponse]
+    ListOfStack: _grpc.UnaryUnaryMultiCallable[_volumes_pb2.StackVolumeRequest, _volumes_pb2.ListVolumesResponse]
+    """Like List and Remove, but only for the named volumes that were created for one stack."""
+    RemoveOfStack: _grpc.UnaryUnaryMultiCallable[_volumes_pb2.StackVolumeRequest, _volumes_pb2.RemoveVolumeResponse]
 
 @_typing.type_check_only
 class VolumesAsyncStub(VolumesStub):
@@ -49,6 +52,9 @@ class VolumesAsyncStub(VolumesStub):
     Get: _aio.UnaryUnaryMultiCallable[_volumes_pb2.GetVolumeRequest, _volumes_pb2.VolumeResponse]  # type: ignore[assignment]
     Remove: _aio.UnaryUnaryMultiCallable[_volumes_pb2.RemoveVolumeRequest, _volumes_pb2.RemoveVolumeResponse]  # type: ignore[assignment]
     Prune: _aio.UnaryUnaryMultiCallable[_volumes_pb2.PruneVolumesRequest, _volumes_pb2.PruneVolumesResponse]  # type: ignore[assignment]
+    ListOfStack: _aio.UnaryUnaryMultiCallable[_volumes_pb2.StackVolumeRequest, _volumes_pb2.ListVolumesResponse]  # type: ignore[assignment]
+    """Like List and Remove, but only for the named volumes that were created for one stack."""
+    RemoveOfStack: _aio.UnaryUnaryMultiCallable[_volumes_pb2.StackVolumeRequest, _volumes_pb2.RemoveVolumeResponse]  # type: ignore[assignment]
 
 class VolumesServicer(metaclass=_abc_1.ABCMeta):
     """Served by every node's worker on node.sock, in a cluster or not."""
@@ -87,5 +93,20 @@ class VolumesServicer(metaclass=_abc_1.ABCMeta):
         request: _volumes_pb2.PruneVolumesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_volumes_pb2.PruneVolumesResponse, _abc.Awaitable[_volumes_pb2.PruneVolumesResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListOfStack(
+        self,
+        request: _volumes_pb2.StackVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_volumes_pb2.ListVolumesResponse, _abc.Awaitable[_volumes_pb2.ListVolumesResponse]]:
+        """Like List and Remove, but only for the named volumes that were created for one stack."""
+
+    @_abc_1.abstractmethod
+    def RemoveOfStack(
+        self,
+        request: _volumes_pb2.StackVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_volumes_pb2.RemoveVolumeResponse, _abc.Awaitable[_volumes_pb2.RemoveVolumeResponse]]: ...
 
 def add_VolumesServicer_to_server(servicer: VolumesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

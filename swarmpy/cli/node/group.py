@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.cli.batch import apply_to_each, collect_each_async
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
+from swarmpy.cli.node.drain import drain
 from swarmpy.cli.node.hosts import add, uninstall
 from swarmpy.cli.node.pretty import format_node
 from swarmpy.cli.node.reboot import reboot
@@ -52,7 +53,7 @@ def node() -> None:
     """Manage swarm nodes."""
 
 
-for _command in (add, reboot, stats, uninstall):
+for _command in (add, drain, reboot, stats, uninstall):
     node.add_command(_command)
 
 
@@ -198,7 +199,7 @@ def demote(session: Session, refs: Sequence[str]) -> None:
 
 
 @node.command()
-@click.option("-f", "--force", is_flag=True, help="Remove a node even if it is not down.")
+@click.option("-f", "--force", is_flag=True, help="Remove a node even if it is not down, or has the only copy of data.")
 @click.argument("refs", metavar="NODE...", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, refs: Sequence[str], force: bool) -> int:

@@ -43,6 +43,7 @@ COMMANDS: Final = {
     "resume": LazyCommandEntry("swarmpy.cli.service.control:resume", "Continue a paused update"),
     "rm": LazyCommandEntry("swarmpy.cli.service.manage:rm", "Remove services"),
     "rollback": LazyCommandEntry("swarmpy.cli.service.manage:rollback", "Revert a service to an earlier spec"),
+    "run": LazyCommandEntry("swarmpy.cli.service.run:run", "Run a one-off command with a service's image and data"),
     "scale": LazyCommandEntry("swarmpy.cli.service.manage:scale", "Set the number of replicas of services"),
     "stats": LazyCommandEntry("swarmpy.cli.service.stats:stats", "Show the resource usage and traffic of services"),
     "update": LazyCommandEntry("swarmpy.cli.service.update:update", "Update a service"),

@@ -242,13 +242,21 @@ def services(session: Session, filters: Sequence[str], format_: str, quiet: bool
 @stack.command()
 @_orchestrator_option
 @click.option("-d", "--detach", is_flag=True, help="Do not wait for the tasks to be removed.")
+@click.option("--volumes", is_flag=True, help="Also delete the stacks' volumes on all nodes, after listing them.")
+@click.option("-y", "--yes", is_flag=True, help="Do not prompt before deleting volumes.")
 @click.argument("names", metavar="STACK...", nargs=-1, required=True)
 @click.pass_obj
-def rm(session: Session, names: Sequence[str], detach: bool) -> None:
+def rm(session: Session, names: Sequence[str], detach: bool, volumes: bool, yes: bool) -> int:
     """Remove stacks, and wait until their tasks are removed."""
     from swarmpy.cli.stack.deploy import remove_stacks
+    from swarmpy.cli.stack.volumes import remove_stacks_with_volumes
 
+    if volumes and detach:
+        raise usage_error("--volumes must wait for the tasks, so it cannot be combined with --detach")
+    if volumes:
+        return remove_stacks_with_volumes(session, names, asks=not yes)
     remove_stacks(session, names, detach=detach)
+    return 0
 
 
 async def _require_services(client: Client, name: str) -> list[ListedService]:

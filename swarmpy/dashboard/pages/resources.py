@@ -16,9 +16,11 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.stats import RouteStats
+from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.parsing.routes import format_options
 
 MAX_CONFIG_BYTES_SHOWN: Final = 64 * 1024
+MAX_TRANSFERS_SHOWN: Final = 10
 
 _BACKUP_COLORS: Final = {
     BackupState.OK: BadgeColor.GOOD,
@@ -27,6 +29,7 @@ _BACKUP_COLORS: Final = {
     BackupState.NONE: BadgeColor.WARN,
     BackupState.NOT_SCHEDULED: BadgeColor.IDLE,
 }
+_TRANSFER_COLORS: Final = {"completed": BadgeColor.GOOD, "canceled": BadgeColor.IDLE, "failed": BadgeColor.BAD}
 _CERTIFICATE_TONES: Final = {
     CertificateState.VALID: "good",
     CertificateState.PENDING: "busy",
@@ -113,7 +116,16 @@ def volume_list(view: PageContext) -> Page:
         for name in names.rows
     }
     values = {"nodes": nodes, "node": None, "shown": names, "users": users, "locations": locations}
-    return Page("volumes.html", "Volumes", values | _backups(view))
+    return Page("volumes.html", "Volumes", values | _backups(view) | {"transfers": _transfers(view)})
+
+
+def _transfers(view: PageContext) -> list[tuple[VolumeTransfer, Badge]]:
+    """Return the latest transfers that match the filter, with their badges. Only admins may list them."""
+    found = view.query("transfers", lambda client: client.transfers.list()).value if view.may("admin") else None
+    latest = [transfer for transfer in reversed(found or []) if view.matches(transfer.name)][:MAX_TRANSFERS_SHOWN]
+    return [
+        (one, Badge(_TRANSFER_COLORS.get(one.status_text, BadgeColor.BUSY), one.status_text.title())) for one in latest
+    ]
 
 
 def _backups(view: PageContext) -> dict[str, Any]:

@@ -128,5 +128,7 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "Volumes/Create": None,
     "Volumes/Remove": None,
     "Volumes/Prune": None,
+    "Volumes/ListOfStack": None,
+    "Volumes/RemoveOfStack": None,
 }
 _ALLOWED: Final = {f"{_PACKAGE}{name}": check for name, check in _CHECKS.items()}

@@ -38,6 +38,7 @@ from swarmpy.model.stats import NodeStats, RouteStats, ServiceStats, StatsPoint,
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import NodeVerdict
 from swarmpy.model.volume import LocalVolume
+from swarmpy.model.volume_transfer import VolumeTransfer
 from tests.support.clock import FakeClock
 from tests.support.releases import paused_by_hand, rolled_back, with_canary
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning, status
@@ -95,6 +96,8 @@ def client_with_markup():
     client.cluster.issues = returning([ClusterIssue(X, X, X, one, X, X, X, X, 1.0) for one in ("s1", "n1")])
     backed_up = BackupStatus(id=X, volume=X, service=X, node=X, schedule=X, target=X, latest=BackupPoint(id=X))
     client.backups = SimpleNamespace(list=returning([backed_up, BackupStatus(id=X, schedule=X, problem=X)]))
+    moved = VolumeTransfer(id=X, volumes=(X,), node_name=X, old_node_id=X, old_node_name=X, error=X, created_at=1.0)
+    client.transfers = SimpleNamespace(list=returning([moved]))
     client.services.explain = returning((NodeVerdict("n1", X, (X,)),))
     traffic = RouteStats(route.address, responses_per_s={"2xx": 7.0, "5xx": 0.5}, latency_s=0.012)
     client.stats.services = returning([ServiceStats("s1", X, routes=(traffic,))])

@@ -9,7 +9,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.labels import PruneFilter
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.volume import ANONYMOUS
 from swarmpy.worker.containerd.types import Container
@@ -126,3 +126,16 @@ async def test_prune_skips_the_volumes_of_services_that_scale_to_zero(tmp_path) 
     for name in ("wiki", "db-1", "other"):
         await node.api.create(name, {}, {})
     assert (await node.api.prune(PruneFilter(), every=True)).names == ("other",)
+
+
+async def test_only_a_stacks_own_named_volumes_are_listed_and_removed(node: Node) -> None:
+    for name, stack in (("shop_db", "shop"), ("shared", "shop"), ("shop_eu_db", "shop_eu"), ("shop_external", "")):
+        node.volumes.ensure(name, labels={STACK_LABEL: stack})
+    node.volumes.ensure("shop_anonymous", labels={STACK_LABEL: "shop"}, task_id="t")
+    assert [volume.name for volume in await node.api.list_of_stack("shop", "")] == ["shared", "shop_db"]
+    assert not await node.api.list_of_stack("", "")
+    for name in ("shared", "shop_eu_db", "shop_external", "shop_anonymous"):
+        with pytest.raises(SwarmError, match="there is no volume"):
+            await node.api.remove_of_stack("shop", "shop_", name)
+    await node.api.remove_of_stack("shop", "shop_", "shop_db")
+    assert len(node.volumes.list()) == 4

@@ -1,0 +1,79 @@
+"""The job for `service run`. It is an ordinary one-off job, so roles, quotas and the allow-list apply to it. Pure."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.errors import invalid, precondition
+from swarmpy.manager.policy.command_jobs import command_job
+from swarmpy.manager.policy.volume_affinity import affinity_with
+from swarmpy.manager.policy.volume_users import active_transfer, mounted_volumes
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model import constraints
+from swarmpy.model.hook import is_hook_job
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service, version_id
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import Availability, MountType, NodeState, TaskState, VolumeAffinity
+from swarmpy.model.task import Task
+from swarmpy.model.validate.names import MAX_NAME
+
+
+def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str]) -> ServiceSpec:
+    """Return the spec of a job that runs a command on the node that has a replica's data. `view` must be unfiltered.
+
+    Args:
+        slot: the replica; 0 for the first.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT; FAILED_PRECONDITION if the job could not get at the replica's data.
+    """
+    if not command or is_hook_job(service.name):
+        raise invalid("name a service and a command, as in `swarmpy service run web -- ls`")
+    tasks = [task for task in view.find(TASKS, "service_id", service.id) if task.desired_state is not TaskState.REMOVE]
+    slot = slot or min((task.slot for task in tasks if task.slot), default=1)
+    placement = service.spec.task.placement
+    # The job is another service, so constraints on services could keep it away from the replica.
+    rules = [text for text in placement.constraints if constraints.parse(text).key != constraints.SERVICE]
+    if (node := _data_node(view, service, slot, tasks)) is not None:
+        rules.append(f"node.id=={node.id}")
+    placement = replace(placement, constraints=tuple(rules), volume_affinity=VolumeAffinity.NONE)
+    spec = command_job(service, _free_name(view, service.name), command, placement, slot=slot)
+    if slot > 1 and any(".Task.Slot" in mount.source for mount in spec.task.container.mounts):
+        raise precondition(
+            f"a mount of {service.name} computes its source from the slot: use a plain {{{{.Task.Slot}}}}"
+        )
+    return spec
+
+
+def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Task]) -> Node | None:
+    """Return the node with a replica's data or, for mounts that have no claims, with its task. None means any node."""
+    version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    assert version is not None, "each service has its version"
+    replica = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
+    node_ids = affinity_with(view, replica, version).node_ids
+    if not node_ids and any(mount.type is not MountType.TMPFS for mount in version.task.container.mounts):
+        node_ids = sorted(task.node_id for task in tasks if task.is_wanted and task.node_id and task.slot in (0, slot))
+    if not node_ids:
+        if slot > 1 and not any(task.slot == slot for task in tasks):
+            raise precondition(f"service {service.name} has no replica {slot}: see `swarmpy service ps {service.name}`")
+        return None
+    node = view.get(NODES, node_ids[0])
+    if node is None or node.state is NodeState.DOWN or node.spec.availability is not Availability.ACTIVE:
+        name = node_ids[0] if node is None else node.name
+        raise precondition(f"node {name}, which has the data of {service.name}, takes no tasks: see `swarmpy node ls`")
+    for volume in mounted_volumes(version, replica, node):
+        if transfer := active_transfer(view, volume):
+            raise precondition(f"the {transfer.kind} of volume {volume} has not ended: see `swarmpy volume transfers`")
+    return node
+
+
+def _free_name(view: StoreView, service_name: str) -> str:
+    """Return `db-run1` or the next free name. Names are reused, so that the jobs' volume claims do not pile up."""
+    suffixes = (f"-run{number}" for number in itertools.count(1))
+    names = (service_name[: MAX_NAME - len(suffix)] + suffix for suffix in suffixes)
+    return next(name for name in names if not view.count(SERVICES, "name", name))

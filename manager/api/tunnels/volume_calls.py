@@ -1,0 +1,52 @@
+"""Authorization and audit targets of the node calls that name a volume or a stack's volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+
+from swarmpy.api.v1 import transfers_pb2, volumes_pb2
+from swarmpy.errors import invalid
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.model.access import Role
+from swarmpy.model.audit import AuditTarget
+from swarmpy.rpc.policy import PACKAGE
+
+STACK_VOLUME_CALLS: Final = (f"{PACKAGE}Volumes/ListOfStack", f"{PACKAGE}Volumes/RemoveOfStack")
+"""The calls that deployers may make. The node limits them to the volumes of the stack in the request."""
+
+_REQUESTS: Final[Mapping[str, Any]] = {
+    **dict.fromkeys(STACK_VOLUME_CALLS, volumes_pb2.StackVolumeRequest),
+    f"{PACKAGE}VolumeData/Export": transfers_pb2.ExportVolumeRequest,
+    f"{PACKAGE}VolumeData/Import": transfers_pb2.VolumeChunk,
+}
+"""The type of each call's first request, which has the volume's `name`."""
+
+
+def authorize_stack_volume_call(method: str, data: bytes) -> bytes:
+    """Return the request to relay. Raises PERMISSION_DENIED unless the caller is a deployer of the stack that it names.
+
+    As in a deployer's spec, only names with the stack's prefix count: an admin may have labeled a shared volume too.
+    """
+    caller, request = current_caller(), _decode(method, data)
+    if not request.stack or not caller.may(Role.DEPLOYER, request.stack):
+        raise caller.denied("remove a stack's volumes", Role.DEPLOYER, request.stack)
+    request.name_prefix = f"{request.stack}_"
+    return bytes(request.SerializeToString())
+
+
+def volume_targets(method: str, data: bytes) -> list[AuditTarget]:
+    """Return the volume that a call's first request names, if the method has one."""
+    if method not in _REQUESTS:
+        return []
+    request = _decode(method, data)
+    return [AuditTarget("volume", request.name, request.stack if method in STACK_VOLUME_CALLS else "")]
+
+
+def _decode(method: str, data: bytes) -> Any:
+    try:
+        return _REQUESTS[method].FromString(data)
+    except DecodeError as error:
+        raise invalid(f"the request is malformed: {error}") from error

@@ -1,0 +1,49 @@
+"""What draining a node would interrupt, and which data it would leave behind or take along. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.manager.maintenance.reboot_plan import tasks_by_service
+from swarmpy.manager.policy.data_moves import bounded, has_no_other_node, node_warnings
+from swarmpy.manager.policy.volume_users import only_copies
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.node import DrainImpact, Node
+from swarmpy.model.service import Service
+from swarmpy.model.states import Availability, RestartCondition, UpdateOrder
+from swarmpy.model.task import Task
+
+
+def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainImpact:
+    """Return the impact of a drain. With `moves_volumes`, the services whose volumes would move keep their data."""
+    claims = [claim for claim in only_copies(view, node.id) if not claim.is_directory and not claim.is_left_behind]
+    with_data = {claim.service for claim in claims}
+    active, drained = (
+        replace(node, spec=replace(node.spec, availability=one)) for one in (Availability.ACTIVE, Availability.DRAIN)
+    )
+    warnings = node_warnings(view, active, drained, ignored_services=with_data if moves_volumes else ())
+    for service, tasks in tasks_by_service(view, node):
+        if service.name.casefold() not in with_data and not has_no_other_node(view, service, node):
+            warnings.append(_interruption(view, node, service, tasks))
+    volumes = sorted({claim.source for claim in claims})
+    return DrainImpact(warnings=tuple(bounded(list(filter(None, warnings)))), volumes=tuple(volumes))
+
+
+def _interruption(view: StoreView, node: Node, service: Service, tasks: Sequence[Task]) -> str:
+    """Return how a drain interrupts a service with these tasks on the node; empty if they move without a gap."""
+    name, spec = service.name, service.spec
+    if spec.restart.condition is RestartCondition.NONE:
+        return f"{name} will stop on node {node.name}, and its restart condition does not let it start again"
+    if spec.mode.kind.is_global:
+        return f"global service {name} will stop on node {node.name}"
+    if spec.mode.kind.is_job:
+        return f"job {name} will be interrupted on node {node.name}, and those tasks will start over"
+    if not writable_mounts(spec.task) or spec.update.order is not UpdateOrder.STOP_FIRST:
+        return ""
+    others = (task for task in view.find(TASKS, "service_id", service.id) if task.node_id != node.id)
+    effect = f"lack {len(tasks)} of its replicas" if any(task.is_endpoint for task in others) else "be down"
+    return f"{name} will {effect} while it moves off node {node.name}, because it must stop first to release its volume"

@@ -1,0 +1,70 @@
+"""`swarmpy node drain`: moves a node's tasks, and on request its volumes, to other nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from swarmpy.cli.batch import confirm
+from swarmpy.cli.session import Session
+from swarmpy.model.node import Node
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+
+@click.command()
+@click.option("--move-volumes", is_flag=True, help="First move the replicas' local volumes to other nodes.")
+@click.option("-y", "--yes", is_flag=True, help="Do not prompt for confirmation.")
+@click.argument("ref", metavar="self|NODE")
+@click.pass_obj
+def drain(session: Session, ref: str, move_volumes: bool, yes: bool) -> int:
+    """Move all tasks off a node, and wait until their replacements are ready.
+
+    Lists the data and the interruptions that this involves, and asks first if there are any. To undo it, run
+    `swarmpy node update --availability active NODE`.
+    """
+    node, effects = session.run(lambda client: _describe(client, ref, move_volumes=move_volumes))
+    text = "\n".join((f"Draining node {node.name} has these effects:", *(f"  - {effect}" for effect in effects)))
+    if effects and yes:
+        session.echo(text)
+    elif effects and not confirm(session, text):
+        session.echo("The node was not drained.")
+        return 1
+
+    async def work(client: Client) -> Sequence[str]:
+        if move_volumes:
+            await _move_volumes(session, client, node)
+        return await client.drain(node.id, on_wait=lambda message: session.echo(f"{node.name}: {message}"))
+
+    unscheduled = session.run(work)
+    session.echo(f"{node.name}: drained")
+    for replica in unscheduled:
+        session.warn(f"Warning: no node runs {replica}")
+    return int(bool(unscheduled))
+
+
+async def _describe(client: Client, ref: str, *, move_volumes: bool) -> tuple[Node, list[str]]:
+    """Return the node and the effects of its drain. Raises an error if one of its volumes could not move."""
+    node = await client.nodes.get((await client.node.info()).node_id if ref == "self" else ref)
+    impact = await client.nodes.drain_impact(node.id, move_volumes=move_volumes)
+    effects, planned = list(impact.warnings), set[str]()
+    if impact.volumes and not move_volumes:
+        effects.append(f"these volumes stay on the node, unless you pass --move-volumes: {', '.join(impact.volumes)}")
+    for volume in impact.volumes if move_volumes else ():
+        if volume not in planned:
+            plan = await client.transfers.plan_move(volume, from_node=node.id)
+            planned.update(plan.transfer.volumes)
+            stops = f", which stops {', '.join(plan.replicas)} briefly" if plan.replicas else ""
+            effects.append(f"volume {plan.transfer.name} will move to another node{stops}")
+    return node, effects
+
+
+async def _move_volumes(session: Session, client: Client, node: Node) -> None:
+    """Move the volumes one by one. The node is still active, so a replica whose move fails returns to its data."""
+    from swarmpy.cli.volume.transfers import follow
+
+    while volumes := (await client.nodes.drain_impact(node.id, move_volumes=True)).volumes:
+        await follow(session, client, await client.transfers.move(volumes[0], from_node=node.id))

@@ -1,0 +1,88 @@
+"""The wait for a drained node's tasks to stop and for their replacements to be ready."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from swarmpy.client.nodes import Nodes
+from swarmpy.client.selection import TaskFilter
+from swarmpy.client.services import Services
+from swarmpy.client.tasks import Tasks
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.members import describe_wait
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service
+from swarmpy.model.states import Availability, NodeState
+from swarmpy.model.task import Task
+
+POLL_INTERVAL_S: Final = 0.5
+STALL_TIMEOUT_S: Final = 600.0
+UNSCHEDULABLE_AFTER_S: Final = 3.0
+"""A task may be pending for a moment while another one stops. After this long, it has no node to go to."""
+
+
+class _Client(Protocol):
+    @property
+    def nodes(self) -> Nodes: ...
+    @property
+    def services(self) -> Services: ...
+    @property
+    def tasks(self) -> Tasks: ...
+
+
+async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str], None]) -> list[str]:
+    """Implement `Client.drain`."""
+    node = await client.nodes.get(ref)
+    here = TaskFilter(node_ids=(node.id,))
+    displaced = {task.place_key: task.service_id for task in await client.tasks.list(here) if task.is_wanted}
+    await client.nodes.update(node, replace(node.spec, availability=Availability.DRAIN))
+    previous: tuple[str, tuple[str, ...]] = ("", ())
+    since_s = clock.monotonic()
+    while True:
+        node = await client.nodes.get(node.id)
+        if node.spec.availability is not Availability.DRAIN:
+            raise precondition(f"the availability of node {node.name} was changed during its drain")
+        services = {one.service.id: one.service for one in await client.services.list()}
+        moved = await client.tasks.list(TaskFilter(service_ids=tuple(set(displaced.values())))) if displaced else []
+        successors = [task for task in moved if task.place_key in displaced and _must_become_ready(task, services)]
+        waiting = next(_waits(node, await client.tasks.list(here), successors, services), "")
+        pending = tuple(f"{_name(one, services)}: {one.pending_reason}" for one in successors if _has_no_node(one))
+        if (waiting, pending) != previous:
+            if waiting not in ("", previous[0]):
+                on_wait(waiting)
+            previous, since_s = (waiting, pending), clock.monotonic()
+        unchanged_s = clock.monotonic() - since_s
+        if not waiting and (not pending or unchanged_s >= UNSCHEDULABLE_AFTER_S):
+            return sorted(pending)
+        if unchanged_s >= STALL_TIMEOUT_S:
+            raise SwarmError(Code.DEADLINE_EXCEEDED, f"node {node.name} is set to drain, but that still {waiting}")
+        await clock.sleep(POLL_INTERVAL_S)
+
+
+def _waits(
+    node: Node, remaining: Collection[Task], successors: Collection[Task], services: Mapping[str, Service]
+) -> Iterator[str]:
+    """Yield what a drain still waits for. A node that is down cannot report that its tasks have stopped."""
+    for task in sorted(remaining, key=lambda task: task.id) if node.state is not NodeState.DOWN else ():
+        if task.occupies_node:
+            held = describe_wait(services[task.service_id]) if task.service_id in services else ""
+            yield held or f"waits for {_name(task, services)} to leave"
+    for task in sorted(successors, key=lambda task: task.place_key):
+        if not task.is_endpoint and not _has_no_node(task) and task.node_id != node.id:
+            yield f"waits for {_name(task, services)} to be ready"
+
+
+def _must_become_ready(task: Task, services: Mapping[str, Service]) -> bool:
+    return task.is_wanted and not task.iteration and bool(task.slot) and task.service_id in services
+
+
+def _has_no_node(task: Task) -> bool:
+    return bool(task.pending_reason) and not task.node_id
+
+
+def _name(task: Task, services: Mapping[str, Service]) -> str:
+    return f"{services[task.service_id].name}.{task.place}" if task.service_id in services else f"task {task.id}"
