@@ -35,12 +35,23 @@ async def data_directory(volumes: VolumeApi, name: str) -> Path:
 
 
 class VolumeSaver:
-    """Makes one backup of the volumes of a replica. `repositories` has that of each volume, by the volume's name."""
+    """Makes one backup of the volumes of a replica.
+
+    Args:
+        repositories: by the volume's name.
+        pause_lock: shared by the node's backups. Two may have a writer in common, which the first would resume early.
+    """
 
     def __init__(
-        self, api: ContainerApi, volumes: VolumeApi, repositories: Mapping[str, Repository], policy: BackupPolicy
+        self,
+        api: ContainerApi,
+        volumes: VolumeApi,
+        repositories: Mapping[str, Repository],
+        policy: BackupPolicy,
+        pause_lock: asyncio.Lock,
     ) -> None:
         self._api, self._volumes, self._repositories, self._policy = api, volumes, repositories, policy
+        self._pause_lock = pause_lock
 
     async def save(self, task_id: str) -> list[SavedBackup]:
         """Return the backup of each volume, or raise. `task_id` is the task that runs a dump command."""
@@ -74,10 +85,9 @@ class VolumeSaver:
 
         If this worker dies during the pause, restic dies with it, and the next worker resumes the containers.
         """
-        if await self._writers():
-            await self._save_files(directories, is_warm_up=True)
-        writers = await self._writers()
-        async with AsyncExitStack() as pauses:
+        await self._save_files(directories, is_warm_up=True)
+        async with self._pause_lock, AsyncExitStack() as pauses:
+            writers = await self._writers()
             try:
                 async with asyncio.timeout(self._policy.max_pause_s if writers else None):
                     for container_id in writers:

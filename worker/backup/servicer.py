@@ -38,6 +38,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
     def __init__(self, node_env: NodeEnvironment, containers: ContainerApi | None, clock: Clock) -> None:
         self._node_env, self._containers, self._clock = node_env, containers, clock
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._pause_lock = asyncio.Lock()
 
     async def SaveVolumes(self, request: pb.SaveVolumesRequest, context: Any) -> pb.SaveVolumesResponse:
         from swarmpy.worker.backup.save import VolumeSaver
@@ -48,7 +49,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             repositories = {
                 one.volume: await stack.enter_async_context(self._open(one, run_id)) for one in request.repositories
             }
-            saver = VolumeSaver(api, volumes, repositories, from_proto(request.policy, BackupPolicy))
+            saver = VolumeSaver(api, volumes, repositories, from_proto(request.policy, BackupPolicy), self._pause_lock)
             response = pb.SaveVolumesResponse()
             for saved in await saver.save(request.task_id):
                 fill(response.backups.add(), saved)
