@@ -45,6 +45,7 @@ HELPER_MODULES: Final = frozenset(
 REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "archive": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "autoscaling": {"busybox": "busybox-static", "haproxy": "haproxy"},
+    "backup": {"busybox": "busybox-static", "restic": "restic"},
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
     "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
