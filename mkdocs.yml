@@ -18,6 +18,7 @@ nav:
           - node.md
           - managers.md
           - upgrading.md
+          - backups.md
           - recovery.md
           - moving.md
           - alerts.md

@@ -81,7 +81,7 @@ CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
-    "GetUpgrade",
+    "GetUpgrade ListBackups ListPoints",
     DEPLOYER: "ForceRenewal",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""
@@ -106,6 +106,7 @@ OBJECT_CALLS = {
     "RebalanceService": (OPERATOR, by_ref("idle")),
     "ProceedService": (OPERATOR, by_ref("idle")),
     "AcknowledgeData": (OPERATOR, by_ref("idle")),
+    "RunBackups": (OPERATOR, lambda t: {"ref": t.name("idle"), "work": "backup"}),
     "RollbackService": (
         OPERATOR,
         lambda t: {"service_id": t.service.id, "version": t.service.version, "to_spec_version": 1},

@@ -1,0 +1,187 @@
+"""Backups and restores on real nodes, with restic and containers that keep writing, up to the loss of the swarm."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from scripts.cluster import processes
+from swarmpy.model.spec import STACK_LABEL
+from tests.e2e.test_volume_transfers import add_special_files, data_dir, describe
+from tests.support.overlay_swarm import IMAGE, OverlaySwarm, load_images
+from tests.support.pages import ROOT
+from tests.support.sshd import write_script
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers", "ip", "nft", "restic")]
+
+STACK = """
+x-quick: &quick {{image: "{image}", stop_grace_period: 2s}}
+services:
+  # It writes each number to one volume and then to the other, so only a pause of both keeps them within one line.
+  files:
+    <<: *quick
+    command: [sh, -c, "trap 'exit 0' TERM; while :; do echo x >> /a/rows; echo x >> /b/rows; sleep 0.02; done"]
+    volumes: ["a:/a", "b:/b"]
+    deploy: {{placement: {{constraints: [node.role==manager]}}, update_config: {{monitor: 1ms}}}}
+    x-swarmpy: {{backup: {{schedule: "@yearly", max_pause: 2m}}}}
+  db:
+    <<: *quick
+    command: [sh, -c, "trap 'exit 0' TERM; sleep 3600 & wait"]
+    volumes: ["db:/d"]
+    deploy: {{placement: {{constraints: [node.role=={db_role}]}}, update_config: {{monitor: 1ms}}}}
+    x-swarmpy:
+      backup: {{schedule: "@yearly", dump: cat /d/table, restore: [sh, -c, "cat > /d/table"]}}
+volumes: {{a: {{}}, b: {{}}, db: {{}}}}
+"""
+TIMEOUT_S = 120.0
+
+
+async def deploy(swarm, tmp_path: Path, stack: str = STACK, *, db_role: str = "manager", volumes: int = 3) -> str:
+    """Add a target, deploy the stack, and return the recovery key."""
+    (tmp_path / "nfs").mkdir()
+    added = await run(swarm.manager, "backup", "target", "add", "main", str(tmp_path / "nfs"))
+    (tmp_path / "stack.yml").write_text(stack.format(image=IMAGE, db_role=db_role))
+    await run(swarm.manager, "stack", "deploy", "--resolve-image", "never", "-c", str(tmp_path / "stack.yml"), "shop")
+
+    async def are_known():
+        return sum(bool(status.volume and status.schedule) for status in await swarm.client.backups.list()) == volumes
+
+    await swarm.until(are_known, what="the volumes are claimed")
+    return re.findall(r"SWMREC-\S+", added.out)[0]
+
+
+async def run(node, *arguments: str, **options):
+    return await node.cli(*arguments, timeout_s=TIMEOUT_S, **options)
+
+
+def digest(path: Path) -> str:
+    return hashlib.sha256(path.read_bytes()).hexdigest()
+
+
+def restore_with_restic_alone(directory: Path, target: Path, volume: str, key: str) -> Path:
+    """Run the manual's recipe."""
+    (recipe,) = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/backups.md").read_text(), re.DOTALL)
+    directory.mkdir()
+    variables = {
+        "PATH": os.environ["PATH"],
+        "HOME": str(directory),
+        "TARGET": str(target),
+        "VOLUME": volume,
+        "KEY": key,
+    }
+    subprocess.run(["sh", "-ec", recipe], cwd=directory, env=variables, check=True, capture_output=True)
+    return directory / "restored/_data"
+
+
+def with_hanging_restic(directory: Path) -> str:
+    """Return a PATH whose restic never ends the last pass of a backup, and then has its pid in `directory/pid`."""
+    hang = f"echo $$ > {directory}/pid.new; mv {directory}/pid.new {directory}/pid; exec sleep 3600"
+    script = f'case "$*" in *--tag=backup,run*) {hang};; esac\nexec {shutil.which("restic")} "$@"'
+    write_script(directory / "restic", script)
+    return f"{directory}:{os.environ['PATH']}"
+
+
+async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
+    async with OverlaySwarm(1) as swarm:
+        node, key = swarm.manager, await deploy(swarm, tmp_path)
+        add_special_files(data_dir(node, "shop_a"))
+        expected, table = describe(data_dir(node, "shop_a")), data_dir(node, "shop_db") / "table"
+
+        failed = await run(node, "backup", "run", "shop_db", check=False)
+        assert failed.status == 1 and "the dump command exited with code 1: cat: can't open" in failed.err
+        assert "service shop_db failed to back up volume shop_db" in (await run(node, "alert", "issues")).out
+        table.write_bytes(os.urandom(20_000_000))
+        dumped = digest(table)
+        assert (await run(node, "backup", "run")).out.count("Backed up") == 4
+        assert (await run(node, "backup", "ls", "-q", "shop_db")).out.count("\n") == 1
+
+        by_hand = await asyncio.to_thread(restore_with_restic_alone, tmp_path / "hand", tmp_path / "nfs", "shop_a", key)
+        assert describe(by_hand) == expected
+        assert "Services:" in (await run(node, "swarm", "snapshot", "inspect", str(tmp_path / "hand/swarm.snap"))).out
+        await run(node, "volume", "restore", "--as", "copy_b", "shop_b")
+        assert len((by_hand / "rows").read_text()) - len((data_dir(node, "copy_b") / "rows").read_text()) in (0, 2)
+
+        (data_dir(node, "shop_a") / "files/program").unlink()
+        table.write_text("a mistake")
+        await run(node, "volume", "restore", "shop_a")
+        restored = await run(node, "volume", "restore", "shop_db")
+        assert (describe(data_dir(node, "shop_a")), digest(table)) == (expected, dumped)
+        (kept,) = re.findall(r"shop_db\.replaced-\w+", restored.out)
+        assert (data_dir(node, kept) / "table").read_text() == "a mistake"
+        assert (await node.client.volumes.get("shop_db")).labels[STACK_LABEL] == "shop"
+        assert sorted((await run(node, "service", "ls", "--format", "{{.Name}}")).out.split()) == [
+            "shop_db",
+            "shop_files",
+        ]
+        assert "backup: completed" in (await run(node, "events", "--since", "1", "--until", "0s")).out
+
+
+async def test_a_pause_ends_when_it_is_too_long_or_the_worker_dies(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", with_hanging_restic(tmp_path / "bin"))
+    async with OverlaySwarm(1) as swarm:
+        node, pid_file = swarm.manager, tmp_path / "bin/pid"
+        await deploy(swarm, tmp_path, STACK.replace('"b:/b"', '"/b"'), volumes=2)
+        (task,) = await swarm.running("shop_files", 1)
+        rows = data_dir(node, "shop_a") / "rows"
+
+        async def assert_resumed():
+            size = rows.stat().st_size
+            await swarm.until(lambda: rows.stat().st_size > size, what="the task writes again")
+            assert [one.id for one in await swarm.tasks("shop_files")] == [task.id]
+
+        started = await swarm.client.backups.start("shop_files")
+        await swarm.until(pid_file.exists, what="the task is paused", deadline_s=TIMEOUT_S)
+        node.kill("worker")
+        assert all(status.backup.error for status in await swarm.client.backups.wait(started))
+        await assert_resumed()
+        assert not processes.is_running(int(pid_file.read_text()))
+
+        await run(node, "service", "update", "-d", "--backup-max-pause", "500ms", "shop_files")
+        assert "within a pause of 500ms" in (await run(node, "backup", "run", "shop_files", check=False)).err
+        await assert_resumed()
+        assert not await swarm.client.backups.points("shop_a")
+
+
+async def test_a_lost_swarm_is_rebuilt_from_its_target_and_key(tmp_path):
+    async with OverlaySwarm(2) as swarm:
+        old, survivor = swarm.nodes
+        key = await deploy(swarm, tmp_path, db_role="worker")
+        table = data_dir(survivor, "shop_db") / "table"
+        table.write_text("in the backup")
+        (data_dir(old, "shop_a") / "orders").write_text("in the backup")
+        await run(old, "backup", "run")
+        table.write_text("after the backup")
+        former_id = (await survivor.client.node.info()).node_id
+        await run(survivor, "swarm", "leave")
+        await old.close()
+        old.terminate()
+        assert not await asyncio.to_thread(old.wait_stopped)
+
+        new = await swarm.add("node3")
+        swarm.managers[:] = [new]
+        await load_images(new, swarm.root / "image.tar")
+        restore = ("swarm", "restore", str(tmp_path / "nfs"))
+        wrong = await run(new, *restore, stdin=f"SWMREC-1-{'0' * 64}\n".encode(), check=False)
+        assert "another recovery key" in wrong.err
+        assert "is writable again" in (await run(new, *restore, stdin=f"{key}\n".encode())).out
+        await run(new, "node", "rm", "--force", former_id)  # with slow heartbeats, it takes minutes to be marked down
+        await run(survivor, "swarm", "join", "--token", (await swarm.join_tokens()).worker, swarm.join_address)
+
+        async def are_connected():
+            return sum(bool(row.boot_id) for row in await swarm.client.nodes.list()) == 2
+
+        await swarm.until(are_connected, what="the new nodes are connected")
+        assert not await new.client.volumes.list()
+        recovered = await run(new, "swarm", "restore", "--volumes", "--yes")
+        assert "shop_db (shop_db.1, was on node node2): use the data on node node2" in recovered.out
+        await swarm.running("shop_files", 1)
+        await swarm.running("shop_db", 1)
+        assert (data_dir(new, "shop_a") / "orders").read_text() == "in the backup"
+        assert table.read_text() == "after the backup"
