@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
 
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy.volume_affinity import expand_source
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.transfers.requests import release_problem
 from swarmpy.model.backup import swarm_status_id
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.backup_target import BackupTarget
@@ -19,10 +19,7 @@ from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.upgrade import version_key
 from swarmpy.model.volume_claim import VolumeClaim
-
-_FIRST_RELEASE: Final = (0, 4)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +104,4 @@ def _problem(view: StoreView, policy: BackupPolicy, target: BackupTarget | None,
             "name, or keep the replicas on one node"
         )
     node = view.get(NODES, claims[0].node_id)
-    if node is not None and () < version_key(node.description.engine_version) < _FIRST_RELEASE:
-        return f"node {node.name} runs release {node.description.engine_version}, which makes no backups: upgrade it"
-    return ""
+    return "" if node is None else release_problem(node)

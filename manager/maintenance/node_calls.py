@@ -1,4 +1,4 @@
-"""The leader's client for calls to nodes. It is loaded on first use, since only upgrades and reboots need it."""
+"""The leader's client for calls to nodes. It is loaded on first use, since most swarms rarely need it."""
 
 from __future__ import annotations
 
@@ -14,9 +14,13 @@ if TYPE_CHECKING:
 
 _CLIENT_MODULES: Final = (
     "swarmpy.api.v1.node_pb2_grpc",
+    "swarmpy.api.v1.transfers_pb2_grpc",
+    "swarmpy.api.v1.volumes_pb2_grpc",
     "swarmpy.client.client",
     "swarmpy.client.node_client",
     "swarmpy.client.upgrades",
+    "swarmpy.client.volume_data",
+    "swarmpy.client.volumes",
     "tenacity",
 )
 """The client, and the modules that it would otherwise import during a call."""

@@ -162,7 +162,7 @@ class TransferRunner:
     async def _clean(self, transfer: VolumeTransfer) -> None:
         notes = []
         if not transfer.is_committed:
-            await self._try_on_node(transfer.node_id, partial(self._sources[transfer.kind].discard, transfer))
+            await self._try(partial(self._sources[transfer.kind].discard, transfer))
             for name in map(transfer.staging_name, transfer.volumes):
                 remove = partial(self._remove_if_present, transfer.node_id, name)
                 if await self._try_on_node(transfer.node_id, remove):
@@ -185,13 +185,14 @@ class TransferRunner:
                 raise
 
     async def _try_on_node(self, node_id: str, call: Callable[[], Awaitable[object]]) -> bool:
+        return is_away(self._store.view(), node_id) or await self._try(call)
+
+    async def _try(self, call: Callable[[], Awaitable[object]]) -> bool:
         """Make a call on which the transfer does not depend, and return whether it has failed."""
-        if is_away(self._store.view(), node_id):
-            return True
         try:
             await self._retry(call)
         except SwarmError as error:
-            _log.warning("volume_transfer_cleanup_failed", node=node_id, reason=error.message)
+            _log.warning("volume_transfer_cleanup_failed", reason=error.message)
             return True
         return False
 
@@ -221,7 +222,8 @@ class TransferRunner:
             await self._clock.sleep(POLL_INTERVAL_S)
 
     async def _set_message(self, transfer: VolumeTransfer, message: str) -> None:
-        await self._write(transfer, lambda _, stored: replace(stored, message=sanitize_text(message)))
+        if await self._write(transfer, lambda _, stored: replace(stored, message=sanitize_text(message))):
+            raise _TransferError("it was aborted")  # that write has stored the reason; the step must not continue
 
     async def _write(self, transfer: VolumeTransfer, change: _Change) -> bool:
         """Apply `change` if the transfer is still at its step and is not aborted. Return whether that step is over."""

@@ -29,7 +29,6 @@ from swarmpy.model.states import Availability, NodeState, RestartCondition, enum
 from swarmpy.model.upgrade import version_key
 from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 
-_FIRST_RELEASE: Final = (0, 4)
 _MAX_ROWS: Final = MAX_CHANGES - 10
 """How many claims and tasks one step may write. The rest of its transaction is for the transfer itself."""
 
@@ -101,6 +100,12 @@ def is_away(view: StoreView, node_id: str) -> bool:
     return node is None or node.state is NodeState.DOWN
 
 
+def release_problem(node: Node) -> str:
+    """Return the problem and its fix if a node's release has neither transfers nor backups; empty if it has them."""
+    is_too_old = version_key(node.description.engine_version) < (0, 4)
+    return f"node {node.name} runs a release before 0.4.0: upgrade it" if is_too_old else ""
+
+
 def with_node_names(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer:
     new, old = node_name(view, transfer.node_id), node_name(view, transfer.old_node_id)
     return replace(transfer, node_name=new, old_node_name=old)
@@ -130,8 +135,8 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
     for one in nodes:
         if one.reboot is not None:
             yield f"node {one.name} is queued for a reboot: wait for that, or run `swarmpy node reboot --cancel`"
-        if () < version_key(one.description.engine_version) < _FIRST_RELEASE:
-            yield f"node {one.name} runs release {one.description.engine_version}: upgrade it"
+        if problem := release_problem(one):
+            yield problem
 
 
 def _data_problems(view: StoreView, transfer: VolumeTransfer, task_count: int) -> Iterator[str]:

@@ -20,7 +20,7 @@ from typing import Final
 
 from scripts.bench.idle import memory_mb
 from scripts.bench.report import print_table, report
-from scripts.cluster import Node
+from scripts.cluster import Node, until
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import Availability, MountType
 from tests.support.heartbeats import fast_heartbeats
@@ -88,7 +88,7 @@ async def measure(megabytes: int, changing_megabytes: int, small_files: int) -> 
             await swarm.set_availability(node.name, Availability.PAUSE)
         command = ("sh", "-c", _WRITER.format(megabytes=changing_megabytes))
         await swarm.create(service("db", command=command, mounts=mounts))
-        await swarm.until((acknowledged / "rows").exists, what="the task writes")
+        await until((acknowledged / "rows").exists, what="the task writes")
         await swarm.set_availability(target.name, Availability.ACTIVE)
 
         daemons = {"manager": manager.pid("manager"), "source": source.pid("worker"), "target": target.pid("worker")}

@@ -261,6 +261,18 @@ async def test_a_failed_restore_stops_nothing_and_leaves_nothing(world, policy, 
     assert len(world.cluster.store.view().all(SERVICES)) == 3
 
 
+@scenario
+async def test_a_restore_whose_node_is_lost_removes_its_loader(world):
+    await world.back_up(DUMP)
+    world.target.duration_s = 600
+    await world.restore(node=world.other)
+    await world.until(lambda: ("load", DATA) in world.target.calls)
+    await world.lose(world.other)
+    await world.until(lambda: world.transfer.has_ended)
+    assert world.transfer.error == f"node {world.other} is down"
+    assert len(world.cluster.store.view().all(SERVICES)) == 3
+
+
 @pytest.mark.parametrize("policy", [BY_HAND, DUMP], ids=["files", "dump"])
 @scenario
 async def test_a_replica_waits_for_its_lost_node_until_it_is_restored(world, policy):

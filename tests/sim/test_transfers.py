@@ -213,6 +213,24 @@ async def test_the_source_is_kept_if_the_new_task_never_becomes_ready(world: Wor
     assert world.copies() == sorted([(world.home, f"{DATA}.replaced"), (world.other, DATA)])
 
 
+@pytest.mark.parametrize("delay_s", [0.0, 0.05, 0.1, 0.15])
+@scenario
+async def test_cancel_ends_a_wait_at_once(world: World, delay_s: float) -> None:
+    """Either the wait or the check for aborts sees the cancellation first."""
+
+    async def shift_the_wait() -> None:
+        await world.cluster.clock.sleep(0.1)
+
+    world.cluster.workers[world.other].fails_new_tasks = True
+    world.disks.faults["set aside"] = shift_the_wait
+    await world.move()
+    await world.until(lambda: world.transfer.message == "waits for shop_db.1 to be ready")
+    await world.cluster.clock.sleep(delay_s)
+    await world.cancel_transfer()
+    await world.cluster.wait(1)
+    assert world.transfer.status_text == "canceled"
+
+
 @scenario
 async def test_an_update_during_the_stop_starts_no_task_before_the_commit(world: World) -> None:
     async def restart() -> None:
@@ -374,7 +392,7 @@ REFUSALS = {
     "shop_db cannot run there": _constrain,
     "also has data in directory /srv/wal": _bind_directory,
     "reader mounts it read-only": _add_reader,
-    "runs release 0.3.0": _downgrade,
+    "runs a release before 0.4.0": _downgrade,
     "would not let it start again": lambda w: w.update(restart=RestartPolicy(condition=RestartCondition.NONE)),
     "its availability is pause": lambda w: w.set_availability(w.other, Availability.PAUSE),
     "the node is down": lambda w: w.lose(w.other),

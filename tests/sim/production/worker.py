@@ -13,6 +13,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from swarmpy import __version__
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
@@ -27,7 +28,7 @@ from swarmpy.worker.dataplane.endpoints import EndpointTable
 
 TICK_S = 0.5
 STARTUP_S = 2.0
-DESCRIPTION = NodeDescription(capabilities=tuple(map(str, Capability)))
+DESCRIPTION = NodeDescription(capabilities=tuple(map(str, Capability)), engine_version=__version__)
 
 
 @dataclass
