@@ -28,6 +28,7 @@ class Reason(enum.StrEnum):
     FILE_NOT_FOUND = "file_not_found"
     NO_RUNNING_TASK = "no_running_task"
     PORT_CLOSED = "port_closed"
+    COMMAND_FAILED = "command_failed"
 
     # Starting and running a task or container
     COMMAND_NOT_FOUND = "command_not_found"

@@ -24,7 +24,7 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.destinations import Destinations
-from swarmpy.model.backup import RestoredBackup, select_point
+from swarmpy.model.backup import BackupPoint, RestoredBackup, saved_together, select_point
 from swarmpy.model.node import Capability
 from swarmpy.model.volume import check_volume_name
 from swarmpy.model.volume_transfer import VolumeTransfer
@@ -35,6 +35,7 @@ from swarmpy.security.recovery_key import repository_access
 
 MAX_VOLUMES: Final = 32
 MAX_NODE_CALLS: Final = 16
+POLL_INTERVAL_S: Final = 0.25
 
 
 class RestoresServicer(restores_pb2_grpc.RestoresServicer):
@@ -83,21 +84,25 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         return pb.AdoptDataResponse()
 
     async def _select_backups(self, request: pb.RestoreVolumesRequest, volumes: Sequence[str]) -> list[RestoredBackup]:
-        """Return a backup for each volume. Those that were saved together with the first one are preferred."""
-        backups: list[RestoredBackup] = []
-        for volume in volumes:
-            view = self._store.view()
-            target = target_of_volume(view, volume, request.target)
-            points = await self._calls.list_points(repository_access(unseal_access(view, target), volume))
-            point = next((one for one in points if backups and one.run and one.run == backups[0].point.run), None)
-            point = point or select_point(
-                points, f"volume {volume} in {target.name}", at=request.at, ref=request.backup
-            )
-            backups.append(RestoredBackup(volume=volume, target_id=target.id, point=point))
-        return backups
+        """Return a backup for each volume. Those that were saved together are preferred."""
+        view = self._store.view()
+        targets = [target_of_volume(view, volume, request.target) for volume in volumes]
+        points: list[list[BackupPoint]] = []
+        chosen: list[BackupPoint] = []
+        for volume, target in zip(volumes, targets, strict=True):
+            points.append(await self._calls.list_points(repository_access(unseal_access(view, target), volume)))
+            point = next((one for one in points[-1] if chosen and one.run and one.run == chosen[0].run), None)
+            label = f"volume {volume} in {target.name}"
+            chosen.append(point or select_point(points[-1], label, at=request.at, ref=request.backup))
+        return [
+            RestoredBackup(volume=volume, target_id=target.id, point=point)
+            for volume, target, point in zip(volumes, targets, saved_together(chosen, points), strict=True)
+        ]
 
     async def _inventory(self) -> lost_data.Inventory:
         """Ask all nodes for their volumes. If one fails, so does this: its data may be newer than any backup."""
+        while any(lost_data.is_joining(one, self._clock.now()) for one in self._store.view().all(NODES)):
+            await self._clock.sleep(POLL_INTERVAL_S)
         view, limit = self._store.view(), asyncio.Semaphore(MAX_NODE_CALLS)
         if not lost_data.find_lost_data(view, {}):
             return {}

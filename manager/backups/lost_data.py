@@ -10,6 +10,7 @@ writes than any backup, so they are used where it is certain that they are the s
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from swarmpy.manager.backups.coverage import data_in_use
 from swarmpy.manager.policy.volume_users import active_transfer
@@ -20,6 +21,8 @@ from swarmpy.model.node import Node
 from swarmpy.model.states import NodeState
 from swarmpy.model.volume_claim import VolumeClaim
 
+JOIN_TIMEOUT_S: Final = 30.0
+
 Inventory = Mapping[str, Mapping[str, float]]
 """For each node's id, the Unix time at which each of its local volumes was created."""
 
@@ -27,6 +30,11 @@ Inventory = Mapping[str, Mapping[str, float]]
 def is_lost(node: Node | None) -> bool:
     """A node that has no boot id has not connected since the swarm was restored."""
     return node is None or node.state is NodeState.DOWN or not node.boot_id
+
+
+def is_joining(node: Node, now: float) -> bool:
+    """Return whether a node has just joined, and is yet to connect. It may have data, or space for it."""
+    return not node.boot_id and not node.description.engine_version and 0 <= now - node.created_at < JOIN_TIMEOUT_S
 
 
 def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from swarmpy.backoff import exponential_s
 from swarmpy.manager.backups.coverage import Covered
 from swarmpy.manager.policy.volume_users import active_transfer
-from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS
+from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup, WorkStatus
 from swarmpy.model.backup_policy import BackupMode
@@ -129,7 +129,14 @@ def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered]) -> bo
     def settings(one: Covered | None) -> object:
         return one and (one.policy, one.target, one.problem, one.claim and one.claim.node_id)
 
-    return any(settings(one) != settings(covered.get(one.id)) or active_transfer(view, one.id) for one in job.covered)
+    return _yields_to_transfer(view, job) or any(settings(one) != settings(covered.get(one.id)) for one in job.covered)
+
+
+def _yields_to_transfer(view: StoreView, job: Job) -> bool:
+    """A trial also yields to a restore under a new name, which takes no lock, since it prunes the repository."""
+    restored = (one.volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for one in each.backups)
+    is_read = job.work is BackupWork.TRIAL and job.ids[0] in restored
+    return is_read or any(active_transfer(view, volume) for volume in job.ids)
 
 
 def jobs_to_start(view: StoreView, covered: Mapping[str, Covered], running: Collection[Job], now: float) -> list[Job]:
@@ -162,14 +169,13 @@ def _due_jobs(view: StoreView, covered: Mapping[str, Covered], now: float) -> It
             replica = one.claim and (one.claim.service, one.claim.slot, one.claim.node_id)
             groups.setdefault(replica or one.id, []).append(one)
     for group in groups.values():
-        if any(active_transfer(view, one.id) for one in group):
-            continue
         jobs = [_job(view, BackupWork.BACKUP, group)]
         jobs += (_job(view, BackupWork.TRIAL, [one]) for one in group if _status(view, one).latest is not None)
         for job in jobs:
             works = [_status(view, one).work(job.work) for one in job.covered]
             is_scheduled = any(one.next_at <= now for one in works) or _follows_volumes(view, job, now)
-            if any(one.is_requested for one in works) or (is_scheduled and not job.obstacle):
+            is_due = any(one.is_requested for one in works) or (is_scheduled and not job.obstacle)
+            if is_due and not _yields_to_transfer(view, job):
                 yield job
 
 

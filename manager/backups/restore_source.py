@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+import structlog
+
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import RandomBytes, new_id
@@ -18,11 +20,16 @@ from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.backup_target import RepositoryAccess
 from swarmpy.model.states import NodeState
 from swarmpy.model.volume_transfer import VolumeTransfer, staging_labels
+from swarmpy.reasons import Reason
 from swarmpy.security.recovery_key import repository_access
 
 LOADER_START_TIMEOUT_S: Final = 600.0
 """How long the task that loads a dump may take to become healthy, including the pull of its image."""
 POLL_INTERVAL_S: Final = 0.25
+MAX_FIRST_DELAY_S: Final = 10.0
+LATER_DELAYS_S: Final = (20.0, 90.0)
+
+_log: Final = structlog.get_logger()
 
 
 class BackupSource:
@@ -34,12 +41,13 @@ class BackupSource:
     async def stage(self, transfer: VolumeTransfer) -> None:
         await self._stop_loaders(transfer)
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
-            staging, repository = transfer.staging_name(volume), self._repository(backup)
-            await self._calls.create_empty(transfer.node_id, staging, staging_labels(backup.labels, transfer.id))
+            if volume != backup.volume and volume in await self._calls.list_volumes(transfer.node_id):
+                raise precondition(f"node {transfer.node_name} already has a volume {volume}: choose another name")
             if backup.point.is_stream:
-                await self._load_dump(transfer, backup, repository)
+                await self._load_dump(transfer, volume, backup)
             else:
-                await self._calls.restore_files(transfer.node_id, repository, backup.point, staging)
+                staging = await self._create_staging(transfer, volume, backup)
+                await self._calls.restore_files(transfer.node_id, self._repository(backup), backup.point, staging)
 
     async def finish(self, transfer: VolumeTransfer) -> None:
         """A backup does not change, so there is nothing to add."""
@@ -53,23 +61,47 @@ class BackupSource:
             raise precondition("the backup target was removed: add it again")
         return repository_access(unseal_access(view, target), backup.volume)
 
-    async def _load_dump(self, transfer: VolumeTransfer, backup: RestoredBackup, repository: RepositoryAccess) -> None:
-        loader_id = new_id(self._random_bytes)
-        command = await self._store.update(partial(self._create_loader, transfer, backup, loader_id))
-        task_id = await self._wait_until_healthy(loader_id)
-        await self._calls.load_dump(transfer.node_id, repository, backup.point, task_id, command)
+    async def _create_staging(self, transfer: VolumeTransfer, volume: str, backup: RestoredBackup) -> str:
+        staging = transfer.staging_name(volume)
+        await self._calls.create_empty(transfer.node_id, staging, staging_labels(backup.labels, transfer.id))
+        return staging
+
+    async def _load_dump(self, transfer: VolumeTransfer, volume: str, backup: RestoredBackup) -> None:
+        """Load a dump, and start over with a longer delay if the restore command may have come too early.
+
+        A ready task does not prove that its database is. Many services have no health check, and the official images
+        initialize an empty volume with a temporary server, which passes the usual checks and is then shut down.
+        """
+        delay_s = 0.0
+        while True:
+            await self._create_staging(transfer, volume, backup)
+            loader_id = new_id(self._random_bytes)
+            command, monitor_s = await self._store.update(partial(self._create_loader, transfer, backup, loader_id))
+            task_id = await self._wait_until_healthy(loader_id)
+            ready_s = self._clock.monotonic()
+            await self._clock.sleep(delay_s or min(monitor_s, MAX_FIRST_DELAY_S))
+            try:
+                loader.loader_task(self._store.view(), loader_id)
+                await self._calls.load_dump(transfer.node_id, self._repository(backup), backup.point, task_id, command)
+                break
+            except SwarmError as error:
+                delay_s = next((one for one in LATER_DELAYS_S if one > self._clock.monotonic() - ready_s), 0.0)
+                if error.reason is not Reason.COMMAND_FAILED or not delay_s:
+                    raise
+                _log.info("dump_load_repeated", volume=volume, delay_s=delay_s, reason=error.message)
+            await self._stop_loaders(transfer)
         loader.loader_task(self._store.view(), loader_id)  # a database that has crashed may have lost the last rows
         await self._stop_loaders(transfer)
 
     def _create_loader(
         self, transfer: VolumeTransfer, backup: RestoredBackup, loader_id: str, tx: Transaction
-    ) -> tuple[str, ...]:
-        """Return the command that loads the dump."""
+    ) -> tuple[tuple[str, ...], float]:
+        """Return the command that loads the dump, and the service's monitor period."""
         service = tx.get(SERVICES, backup.service_id)
         if service is None or service.spec.backup is None or not service.spec.backup.restore_command:
             raise precondition("the service or its restore command was removed: deploy it again")
         loader.create_loader(tx, service, transfer, loader_id, self._clock.now())
-        return service.spec.backup.restore_command
+        return service.spec.backup.restore_command, service.spec.update.monitor_s
 
     async def _wait_until_healthy(self, loader_id: str) -> str:
         deadline_s = self._clock.monotonic() + LOADER_START_TIMEOUT_S

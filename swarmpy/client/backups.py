@@ -173,7 +173,7 @@ class NodeBackups:
     async def save(
         self, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
     ) -> list[SavedBackup]:
-        request = pb.SaveVolumesRequest(task_id=task_id)
+        request = pb.SaveVolumesRequest(task_id=task_id, now=self._call.clock.now())
         fill(request.policy, policy)
         for repository in repositories:
             fill(request.repositories.add(), repository)

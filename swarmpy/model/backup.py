@@ -50,6 +50,21 @@ def select_point(points: Sequence[BackupPoint], label: str, *, at: float = 0.0, 
     raise not_found(f"there is no backup of {label} that is so old: the oldest is from {oldest:%Y-%m-%dT%H:%M:%SZ}")
 
 
+def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[BackupPoint]]) -> Sequence[BackupPoint]:
+    """Return the backups of several volumes from the run of one of the `chosen` ones; those if no run has them all.
+
+    A run that was interrupted may have saved only some volumes, which do not match the last backups of the others.
+
+    Args:
+        points: all backups of each volume, in the order of `chosen`.
+    """
+    for run in filter(None, (one.run for one in chosen)):
+        found = [next((one for one in each if one.run == run), None) for each in points]
+        if all(found):
+            return list(filter(None, found))
+    return chosen
+
+
 class SavedBackup(Model, frozen=True):
     """The result of a successful backup. `retention_error` is why expired backups could not be deleted afterwards."""
 

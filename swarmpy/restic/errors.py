@@ -10,6 +10,7 @@ from typing import Final
 
 from swarmpy.errors import Code, SwarmError
 
+_FILES_MISSING: Final = 3
 _NO_REPOSITORY: Final = 10
 _BY_EXIT_CODE: Final[dict[int | None, str]] = {
     _NO_REPOSITORY: "there are no backups here; check the URL, and that a directory is mounted on this node",
@@ -19,12 +20,15 @@ _BY_EXIT_CODE: Final[dict[int | None, str]] = {
 _MAX_CAUSES: Final = 30
 _MAX_CAUSE_LENGTH: Final = 300
 
-_RETRY: Final = re.compile(r"returned error, retrying after \S+: (.*)")
+_RETRY: Final = re.compile(r"returned error, retrying after (?P<delay>\S+): (?P<cause>.*)")
+_MINUTES: Final = re.compile(r"\d+m\d")
+_VANISHED: Final = re.compile(r"no such file or directory|not a directory|changed type")
 _NOISE: Final = re.compile(r"\s*(Is there a repository at.*|^Fatal:|^subprocess ssh:)", re.DOTALL)
 _NO_SPACE: Final = r"no space left|quota|insufficient storage|storage backend has reached"
 _NO_BUCKET: Final = r"bucket does not exist"
 _FATAL: Final = re.compile(f"{_NO_SPACE}|{_NO_BUCKET}|^unable to remove", re.IGNORECASE)
 _FIXES: Final = {
+    rf"restic-temp-pack.*({_NO_SPACE})": "free some space on the node, which needs it for temporary files",
     _NO_SPACE: "free some space there, or keep fewer backups",
     _NO_BUCKET: "create the bucket, or correct the URL",
     r"host key verification failed": "give the server's current key with --ssh-host-key",
@@ -46,20 +50,28 @@ class ErrorOutput:
     """Collects the causes of a failure from restic's standard error, which mixes JSON and plain lines.
 
     Its exit status is not enough. restic repeats a failed request for 15 minutes, even if no one listens at the
-    address, and it succeeds after failing to delete a snapshot. `retries` and `is_fatal` let the caller decide.
+    address, and it succeeds after failing to delete a snapshot. `retries` and `is_fatal` let the caller decide. The
+    delay between the attempts of one request doubles, so one of a minute means an outage of about two.
     """
 
     def __init__(self) -> None:
         self.retries = 0
         self.is_fatal = False
+        self._has_other_errors = False
         self._causes: deque[str] = deque(maxlen=_MAX_CAUSES)
 
     def add(self, line: str) -> None:
         retry = _RETRY.search(line)
         self.retries += retry is not None
-        if cause := " ".join(_NOISE.sub("", retry[1] if retry else _message_of(line)).split()):
-            self.is_fatal |= _FATAL.search(cause) is not None
+        if cause := " ".join(_NOISE.sub("", retry["cause"] if retry else _message_of(line)).split()):
+            self.is_fatal |= bool(_FATAL.search(cause) or (retry and _MINUTES.match(retry["delay"])))
+            self._has_other_errors |= '"message_type":"error"' in line and not _VANISHED.search(cause)
             self._causes.append(cause[:_MAX_CAUSE_LENGTH])
+
+    def has_succeeded(self, exit_code: int) -> bool:
+        """A backup has also succeeded if it lacks only files that were deleted or replaced while it ran."""
+        has_vanished = any(map(_VANISHED.search, self._causes))
+        return exit_code == 0 or (exit_code == _FILES_MISSING and has_vanished and not self._has_other_errors)
 
     def to_error(self, location: str, exit_code: int | None) -> SwarmError:
         """Return the error for a run on the repository at `location`. Its code is NOT_FOUND only if there is none."""

@@ -130,7 +130,7 @@ class ResticCommand:
                 output.add(line.decode(errors="replace"))
             if output.retries > max_retries or output.is_fatal:
                 raise output.to_error(self.location, None)
-        if await process.wait():
+        if not output.has_succeeded(await process.wait()):
             raise output.to_error(self.location, process.returncode)
 
 
@@ -150,6 +150,7 @@ def build_command(
         "RESTIC_PASSWORD": access.password,
         "RESTIC_CACHE_DIR": str(work_dir / "cache"),
         "TMPDIR": str(work_dir),
+        "TZ": "UTC",
     }
     if kind == S3:
         environment |= {"AWS_ACCESS_KEY_ID": credentials.username, "AWS_SECRET_ACCESS_KEY": credentials.password}

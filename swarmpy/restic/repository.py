@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias, TypeVar
@@ -29,6 +30,10 @@ from swarmpy.restic.process import CHUNK_BYTES, ResticCommand, build_command, de
 WORK_DIRECTORY: Final = "restic"
 """The directory for restic's cache and temporary files, in a node's state directory."""
 QUERY_TIMEOUT_S: Final = 120.0
+MIN_KEPT: Final = 3
+"""How many of the newest backups never expire."""
+_MAX_CLOCK_ERROR_S: Final = 30.0
+_MAX_IDS_PER_COMMAND: Final = 1000
 _QUERY_RETRIES: Final = 2
 _BACKUP, _WARM_UP, _STREAM = "backup", "warm-up", "stream"
 _STREAM_FILE: Final = "data"
@@ -70,32 +75,37 @@ class Snapshot(Model, frozen=True):
 def expired(snapshots: Sequence[Snapshot], latest: BackupPoint, keep_s: float) -> list[str]:
     """Return the ids of the snapshots to delete after a backup. Those that users have made themselves are kept.
 
-    Ages count from the latest backup, so a volume whose backups fail or have stopped loses none.
+    Ages count from the latest backup, so a volume whose backups fail or have stopped loses none. The newest few are
+    always kept, or the first backup after a long outage, perhaps of an empty volume, would delete all the others.
     """
-    return [
-        one.id
-        for one in snapshots
-        if keep_s
-        and (_WARM_UP in one.tags or (_BACKUP in one.tags and one.point.created_at < latest.created_at - keep_s))
-    ]
+    backups = sorted((one for one in snapshots if _BACKUP in one.tags), key=lambda one: one.time)
+    old = [one.id for one in backups[:-MIN_KEPT] if one.point.created_at < latest.created_at - keep_s]
+    return [*old, *(one.id for one in snapshots if _WARM_UP in one.tags)] if keep_s else []
+
+
+def abandoned(snapshots: Sequence[Snapshot], run: str) -> list[str]:
+    """Return the ids of the snapshots to delete after a run has failed. The newest warm-up speeds up the next run."""
+    warm_ups = sorted((one for one in snapshots if _WARM_UP in one.tags), key=lambda one: one.time)
+    return [one.id for one in (*(one for one in snapshots if {_BACKUP, run} <= {*one.tags}), *warm_ups[:-1])]
 
 
 @contextlib.asynccontextmanager
 async def open_repository(
-    access: RepositoryAccess, state_dir: Path, node: str, run_id: str = ""
+    access: RepositoryAccess, state_dir: Path, node: str, run_id: str = "", clock_error_s: float = 0.0
 ) -> AsyncIterator[Repository]:
     """Yield a repository without contacting it.
 
     Args:
         node: the name under which a backup is recorded.
         run_id: shared by the volumes that are saved together; by default a new one.
+        clock_error_s: how far this node's clock is ahead. A backup from the future would remain the latest.
     """
     check_credentials(access.url, access.credentials)
     program, work_dir = await find_restic(os.environ), state_dir / WORK_DIRECTORY
     make_directory(work_dir, mode=0o700)
     with contextlib.ExitStack() as cleanup:
         command = build_command(program, access, work_dir, os.environ, cleanup)
-        yield Repository(command, access, node, run_id or new_id(os.urandom))
+        yield Repository(command, access, node, run_id or new_id(os.urandom), clock_error_s)
 
 
 class Repository:
@@ -104,9 +114,11 @@ class Repository:
     Reading takes no lock, so it works with read-only credentials and on a full disk.
     """
 
-    def __init__(self, command: ResticCommand, access: RepositoryAccess, node: str, run_id: str) -> None:
+    def __init__(
+        self, command: ResticCommand, access: RepositoryAccess, node: str, run_id: str, clock_error_s: float
+    ) -> None:
         self._command, self._access, self._node = command, access, node
-        self._run_tag = _RUN_TAG_PREFIX + run_id
+        self._run_tag, self._clock_error_s = _RUN_TAG_PREFIX + run_id, clock_error_s
 
     async def prepare(self, *, may_create: bool) -> None:
         """Check that the repository can be opened, and remove the locks of processes that have died."""
@@ -152,7 +164,7 @@ class Repository:
             )
         try:
             if ids := expired(snapshots, point, keep_s):
-                await self._run("forget", *ids[:1000])  # a command line is limited; the next backup continues
+                await self._run("forget", *ids[:_MAX_IDS_PER_COMMAND])  # the next backup continues
         except SwarmError as error:
             return SavedBackup(point=point, retention_error=error.message)
         return SavedBackup(point=point)
@@ -160,8 +172,9 @@ class Repository:
     async def discard_backup(self) -> None:
         """Delete the backup that this object may have saved, because it has turned out to be incomplete."""
         try:
-            await self._query("unlock")
-            await self._query("forget", "--tag", f"{_BACKUP},{self._run_tag}", "--unsafe-allow-remove-all")
+            if ids := abandoned(await self._snapshots(), self._run_tag):
+                await self._query("unlock")
+                await self._query("forget", *ids[:_MAX_IDS_PER_COMMAND])
         except SwarmError as error:  # the caller is reporting the first failure
             _log.warning("failed_backup_not_discarded", tag=self._run_tag, reason=error.message)
 
@@ -189,7 +202,10 @@ class Repository:
     def _backup_options(self, *tags: str) -> tuple[str, ...]:
         # Without grouping, the previous snapshot is the base for detecting changes even if another node made it.
         tag_list = ",".join((*tags, self._run_tag))
-        return "backup", "--no-scan", "--group-by=", f"--host={self._node}", f"--tag={tag_list}"
+        options = ("backup", "--no-scan", "--group-by=", f"--host={self._node}", f"--tag={tag_list}")
+        if abs(self._clock_error_s) <= _MAX_CLOCK_ERROR_S:  # restic's own time is more precise than its flag
+            return options
+        return *options, f"--time={datetime.fromtimestamp(time.time() - self._clock_error_s, UTC):%Y-%m-%d %H:%M:%S}"
 
     async def _snapshots(self) -> list[Snapshot]:
         return self._decode(await self._query("snapshots", "--no-lock"), list[Snapshot])

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 
 import pytest
 from msgspec.structs import replace
@@ -14,10 +15,11 @@ from msgspec.structs import replace
 from scripts.cluster import until
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.backup_target import TargetCredentials
-from swarmpy.restic.repository import open_repository
+from swarmpy.restic.repository import MIN_KEPT, open_repository
 from swarmpy.security.recovery_key import repository_access
 from swarmpy.worker.backup.confine import confined_to
 from tests.support import backup_servers as servers
+from tests.support.restic_repositories import create_repositories
 from tests.support.sshd import generate_key
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("restic")]
@@ -69,21 +71,24 @@ async def failure(target, tmp_path, volume="", **credentials):
     return caught.value.message
 
 
-@pytest.mark.needs("minio")
-async def test_s3(tmp_path):
+@pytest.mark.needs("minio", "openssl")
+async def test_s3_with_a_private_ca(tmp_path):
+    servers.write_certificates(tmp_path)
     with servers.s3_server(tmp_path) as target:
         await create_and_round_trip(target, tmp_path)
+        assert "--ca-cert" in await failure(target, tmp_path, ca_certificate="")
         assert "check the target's credentials" in await failure(target, tmp_path, password="wrong horse")
         assert "create the bucket" in await failure(replace(target, url=target.url.replace("bucket", "typo")), tmp_path)
-        assert "another recovery key" in await failure(servers.new_target(target.url), tmp_path)
+        assert "another recovery key" in await failure(servers.new_target(target.url, target.credentials), tmp_path)
     assert "connection refused; check that the target is running" in await failure(target, tmp_path)
 
 
 @pytest.mark.needs("root", "sshd")
 async def test_sftp(tmp_path):
     with servers.sftp_server(tmp_path) as target:
+        create_repositories(tmp_path / "sftp", target.recovery_key)
         await create_and_round_trip(target, tmp_path)
-        assert (tmp_path / "sftp/swarm/config").exists()
+        assert any((tmp_path / "sftp/swarm/snapshots").iterdir())
         other = " ".join(generate_key(tmp_path / "other").split()[:2])
         assert "--ssh-host-key" in await failure(target, tmp_path, ssh_host_keys=(other,))
         assert "credentials" in await failure(target, tmp_path, ssh_key=(tmp_path / "other").read_text())
@@ -93,7 +98,10 @@ async def test_sftp(tmp_path):
 @pytest.mark.needs("rclone")
 async def test_backup_succeeds_on_an_append_only_rest_server_and_reports_retention(tmp_path):
     with servers.append_only_rest_server(tmp_path) as target:
+        create_repositories(tmp_path / "rest/prod", target.recovery_key)
         await create_and_round_trip(target, tmp_path)
+        for _ in range(MIN_KEPT - 1):
+            await save(target, tmp_path)
         assert "403" in (await save(target, tmp_path, keep_s=0.001)).retention_error
         assert "credentials" in await failure(target, tmp_path, password="wrong horse")
 
@@ -103,6 +111,10 @@ async def test_directory_with_failed_dumps_retention_and_damage(tmp_path):
     assert "does not exist on the node" in await failure(target, tmp_path)
     (tmp_path / "nfs").mkdir()
     assert "mount the same directory on every node" in await failure(target, tmp_path, "db")
+    create_repositories(tmp_path / "nfs", target.recovery_key)
+    async with opened(target, tmp_path, "db") as repository:
+        await repository.prepare(may_create=True)
+    assert (tmp_path / "nfs/volume-db/config").exists()
     first = await create_and_round_trip(target, tmp_path)
 
     async def fail_midway(write):
@@ -121,8 +133,8 @@ async def test_directory_with_failed_dumps_retention_and_damage(tmp_path):
             return not any((tmp_path / "nfs/swarm/locks").iterdir())
 
         await until(is_unlocked, what="the stale locks are removed")
-        saved = await save(target, tmp_path, keep_s=0.001)
-        assert (await repository.points(), saved.retention_error) == ([saved.point], "")
+        *others, saved = [await save(target, tmp_path, keep_s=0.001) for _ in range(MIN_KEPT)]
+        assert await repository.points() == [one.point for one in (*others, saved)] and not saved.retention_error
 
         largest = max((tmp_path / "nfs/swarm/data").glob("*/*"), key=lambda path: path.stat().st_size)
         largest.chmod(0o600)
@@ -134,6 +146,14 @@ async def test_directory_with_failed_dumps_retention_and_damage(tmp_path):
         with pytest.raises(SwarmError) as caught:
             await repository.points()
         assert caught.value.code is Code.NOT_FOUND
+
+
+async def test_a_backup_has_the_leaders_time_if_the_nodes_clock_is_wrong(tmp_path):
+    target = servers.new_target(str(tmp_path / "nfs"), TargetCredentials())
+    create_repositories(tmp_path / "nfs", target.recovery_key)
+    async with open_repository(repository_access(target), tmp_path, "node1", clock_error_s=86400.0) as repository:
+        saved = await repository.finish_backup(await repository.save_stream(lambda write: write(b"data")), 0.0)
+    assert saved.point.created_at == pytest.approx(time.time() - 86400.0, abs=600)
 
 
 @pytest.mark.needs("root")

@@ -14,9 +14,11 @@ import pytest
 
 from scripts.cluster import processes
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.security.recovery_key import new_recovery_key
 from tests.e2e.test_volume_transfers import add_special_files, data_dir, describe
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm, load_images
 from tests.support.pages import ROOT
+from tests.support.restic_repositories import create_repositories
 from tests.support.sshd import write_script
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers", "ip", "nft", "restic")]
@@ -45,8 +47,10 @@ TIMEOUT_S = 120.0
 
 async def deploy(swarm, tmp_path: Path, stack: str = STACK, *, db_role: str = "manager", volumes: int = 3) -> str:
     """Add a target, deploy the stack, and return the recovery key."""
-    (tmp_path / "nfs").mkdir()
-    added = await run(swarm.manager, "backup", "target", "add", "main", str(tmp_path / "nfs"))
+    key = new_recovery_key(os.urandom)
+    create_repositories(tmp_path / "nfs", key, "shop_a", "shop_b", "shop_db")
+    add = ("backup", "target", "add", "--recovery-key-file=-", "main", str(tmp_path / "nfs"))
+    await run(swarm.manager, *add, stdin=key.encode())
     (tmp_path / "stack.yml").write_text(stack.format(image=IMAGE, db_role=db_role))
     await run(swarm.manager, "stack", "deploy", "--resolve-image", "never", "-c", str(tmp_path / "stack.yml"), "shop")
 
@@ -54,7 +58,7 @@ async def deploy(swarm, tmp_path: Path, stack: str = STACK, *, db_role: str = "m
         return sum(bool(status.volume and status.schedule) for status in await swarm.client.backups.list()) == volumes
 
     await swarm.until(are_known, what="the volumes are claimed")
-    return re.findall(r"SWMREC-\S+", added.out)[0]
+    return key
 
 
 async def run(node, *arguments: str, **options):
@@ -97,7 +101,7 @@ async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
         failed = await run(node, "backup", "run", "shop_db", check=False)
         assert failed.status == 1 and "the dump command exited with code 1: cat: can't open" in failed.err
         assert "service shop_db failed to back up volume shop_db" in (await run(node, "alert", "issues")).out
-        table.write_bytes(os.urandom(20_000_000))
+        table.write_bytes(os.urandom(5_000_000))
         dumped = digest(table)
         assert (await run(node, "backup", "run")).out.count("Backed up") == 4
         assert (await run(node, "backup", "ls", "-q", "shop_db")).out.count("\n") == 1
@@ -170,14 +174,11 @@ async def test_a_lost_swarm_is_rebuilt_from_its_target_and_key(tmp_path):
         restore = ("swarm", "restore", str(tmp_path / "nfs"))
         wrong = await run(new, *restore, stdin=f"SWMREC-1-{'0' * 64}\n".encode(), check=False)
         assert "another recovery key" in wrong.err
-        assert "is writable again" in (await run(new, *restore, stdin=f"{key}\n".encode())).out
+        restored = await run(new, *restore, stdin=f"{key}\n".encode())
+        assert "is writable again" in restored.out
         await run(new, "node", "rm", "--force", former_id)  # with slow heartbeats, it takes minutes to be marked down
-        await run(survivor, "swarm", "join", "--token", (await swarm.join_tokens()).worker, swarm.join_address)
-
-        async def are_connected():
-            return sum(bool(row.boot_id) for row in await swarm.client.nodes.list()) == 2
-
-        await swarm.until(are_connected, what="the new nodes are connected")
+        (join,) = re.findall(r"(swarm join .*) # as a worker", restored.out)
+        await run(survivor, *join.split())
         assert not await new.client.volumes.list()
         recovered = await run(new, "swarm", "restore", "--volumes", "--yes")
         assert "shop_db (shop_db.1, was on node node2): use the data on node node2" in recovered.out

@@ -12,6 +12,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.alerts.backups import backup_issues
 from swarmpy.manager.backups.plan import FIRST_RETRY_S, OVERDUE_AFTER_S
+from swarmpy.manager.backups.restore_source import LATER_DELAYS_S
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.backup import BackupState, BackupStatus, BackupWork, LostData
@@ -20,6 +21,7 @@ from swarmpy.model.backup_target import TargetAccess, TargetCredentials
 from swarmpy.model.issues import Condition
 from swarmpy.model.spec import Mount, ServiceMode
 from swarmpy.model.states import MountType
+from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, pack, to_proto
 from swarmpy.security.recovery_key import new_recovery_key
 from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, QUORUM
@@ -273,6 +275,36 @@ async def test_a_restore_whose_node_is_lost_removes_its_loader(world):
     assert len(world.cluster.store.view().all(SERVICES)) == 3
 
 
+@pytest.mark.parametrize("recovers", [True, False])
+@scenario
+async def test_a_restore_command_that_fails_early_is_repeated_after_a_delay(world, recovers):
+    await world.back_up(DUMP)
+    world.target.refusals["load"] = precondition("the database is shutting down", Reason.COMMAND_FAILED)
+    await world.restore()
+    await world.until(lambda: ("load", DATA) in world.target.calls)
+    await world.cluster.wait(5)
+    if recovers:
+        world.target.refusals.clear()
+        await world.assert_runs_on_the_backup(world.home)
+    else:
+        await world.cluster.wait(sum(LATER_DELAYS_S))
+        assert (await world.ended()).error == "the database is shutting down"
+    assert world.target.calls.count(("load", DATA)) == (2 if recovers else 3)
+    assert len(world.cluster.store.view().all(SERVICES)) == 3
+
+
+@scenario
+async def test_a_repository_is_not_pruned_while_it_is_restored_under_a_new_name(world):
+    await world.back_up()
+    await world.cluster.wait(5)
+    world.target.calls.clear()
+    world.target.duration_s = 10
+    await world.restore(new_name="copy")
+    await world.cluster.call_backups(ADMIN, "RunBackups", ref=DATABASE, work="trial")
+    await world.until(lambda: ("verify", DATA) in world.target.calls)
+    assert world.transfer.has_ended
+
+
 @pytest.mark.parametrize("policy", [BY_HAND, DUMP], ids=["files", "dump"])
 @scenario
 async def test_a_replica_waits_for_its_lost_node_until_it_is_restored(world, policy):
@@ -307,6 +339,9 @@ async def test_restore_under_a_new_name_leaves_the_service_alone(world):
     tasks = world.cluster.serving(DATABASE)
     with pytest.raises(SwarmError, match="shop_member1 already has data"):
         await world.restore(new_name="shop_member1")
+    world.disks.put(world.home, "made_by_hand", [-1])
+    await world.restore(new_name="made_by_hand")
+    assert "already has a volume made_by_hand" in (await world.ended()).error
     await world.restore(new_name="copy")
     assert not (await world.ended()).error
     assert world.disks.contents[world.home, "copy"] == world.saved() and world.cluster.serving(DATABASE) == tasks

@@ -131,6 +131,7 @@ NEEDS: Final = {
     "minio": Need(Source.CONDA, "minio-server", ("minio",)),
     "mkfs.ext4": _apt("e2fsprogs", "mkfs.ext4"),
     "nft": _apt("nftables", "nft"),
+    "openssl": _apt("openssl", "openssl"),
     "pebble": _apt("pebble", "pebble", "pebble-challtestsrv"),
     "ps": _apt("procps", "ps", "pgrep"),
     "rclone": Need(Source.CONDA, "rclone", ("rclone",)),

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from swarmpy.errors import precondition
+from swarmpy.reasons import Reason
 from swarmpy.restic.process import CHUNK_BYTES
 from swarmpy.restic.repository import Write
 from swarmpy.worker.logs.format import Stream
@@ -68,7 +69,8 @@ async def _run(
         raise precondition(f"the {what} command could not start: {result.error}")
     if result.exit_code != 0:
         output = " ".join(errors.decode(errors="replace").split())
-        raise precondition(f"the {what} command exited with code {result.exit_code}{output and ': '}{output}")
+        message = f"the {what} command exited with code {result.exit_code}{output and ': '}{output}"
+        raise precondition(message, Reason.COMMAND_FAILED)
 
 
 async def _no_input() -> AsyncIterator[StdinChunk]:

@@ -27,7 +27,7 @@ async def restore_files(repository: Repository, point: BackupPoint, data: Path, 
     try:
         scratch.mkdir(mode=0o700)
         await race(
-            _raise_when_full(scratch, point, clock),
+            raise_when_full(scratch, point, clock),
             repository.restore_directory(point, confined_to(scratch, writable=True)),
         )
         (scratch / data.name).rename(data)  # fails for anything but a directory
@@ -36,7 +36,7 @@ async def restore_files(repository: Repository, point: BackupPoint, data: Path, 
         raise precondition(f"cannot restore into {data}: {error.strerror}") from error
 
 
-async def _raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:
+async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:
     """Watch the free space. It cannot be checked beforehand: a backup's size includes the holes of sparse files."""
     at_start = free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
     while free >= MIN_FREE_BYTES:

@@ -97,7 +97,7 @@ class VolumeSaver:
                 limit = format_duration(self._policy.max_pause_s)
                 raise precondition(
                     f"the latest changes could not be saved within a pause of {limit}: use --backup-dump for a "
-                    "database, or raise --backup-max-pause"
+                    "database, --backup-mode live for files that are written once, or a longer --backup-max-pause"
                 ) from error
             if not (await self._writers()).items() <= writers.items():
                 raise precondition("a container started on the volume during the backup: try again")

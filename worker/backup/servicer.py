@@ -13,6 +13,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
+from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import backups_pb2 as pb
 from swarmpy.api.v1 import backups_pb2_grpc
 from swarmpy.clock import Clock
@@ -43,11 +44,12 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
     async def SaveVolumes(self, request: pb.SaveVolumesRequest, context: Any) -> pb.SaveVolumesResponse:
         from swarmpy.worker.backup.save import VolumeSaver
 
+        run_id, clock_error_s = new_id(os.urandom), self._clock.now() - request.now
         api, volumes = await self._apis()
         async with AsyncExitStack() as stack:
-            run_id = new_id(os.urandom)
             repositories = {
-                one.volume: await stack.enter_async_context(self._open(one, run_id)) for one in request.repositories
+                one.volume: await stack.enter_async_context(self._open(one, run_id, clock_error_s))
+                for one in request.repositories
             }
             saver = VolumeSaver(api, volumes, repositories, from_proto(request.policy, BackupPolicy), self._pause_lock)
             response = pb.SaveVolumesResponse()
@@ -73,12 +75,16 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
     async def LoadDump(self, request: pb.LoadDumpRequest, context: Any) -> pb.NodeBackupsResponse:
         from swarmpy.worker.backup.commands import run_restore
+        from swarmpy.worker.backup.restore import raise_when_full
 
         (api, _), point = await self._apis(), from_proto(request.point, BackupPoint)
         async with self._open(request.repository) as repository:
             await repository.points()
             async with repository.read_stream(point) as dump:
-                await run_restore(api, request.task_id, tuple(request.command), dump, point.size_bytes)
+                await race(
+                    raise_when_full(self._node_env.state_dir, point, self._clock),
+                    run_restore(api, request.task_id, tuple(request.command), dump, point.size_bytes),
+                )
         return pb.NodeBackupsResponse()
 
     async def FetchState(self, request: pb.FetchStateRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
@@ -92,14 +98,16 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
                     await context.write(pb.StateChunk(data=chunk))
 
     @asynccontextmanager
-    async def _open(self, message: pb.RepositoryAccess, run_id: str = "") -> AsyncIterator[Repository]:
+    async def _open(
+        self, message: pb.RepositoryAccess, run_id: str = "", clock_error_s: float = 0.0
+    ) -> AsyncIterator[Repository]:
         """Open a repository for one call at a time: that of a deposed leader may not have been cancelled yet."""
         from swarmpy.restic.repository import open_repository
 
         access, env = from_proto(message, RepositoryAccess), self._node_env
         async with (
             self._locks.setdefault(access.volume, asyncio.Lock()),
-            open_repository(access, env.state_dir, env.hostname, run_id) as repository,
+            open_repository(access, env.state_dir, env.hostname, run_id, clock_error_s) as repository,
         ):
             yield repository
 

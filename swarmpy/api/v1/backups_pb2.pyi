@@ -661,8 +661,11 @@ class SaveVolumesRequest(_message.Message):
     REPOSITORIES_FIELD_NUMBER: _builtins.int
     POLICY_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
+    NOW_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     """runs the dump command"""
+    now: _builtins.float
+    """the leader's Unix time"""
     @_builtins.property
     def repositories(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepositoryAccess]:
         """by volume name"""
@@ -675,10 +678,11 @@ class SaveVolumesRequest(_message.Message):
         repositories: _abc.Iterable[Global___RepositoryAccess] | None = ...,
         policy: _types_pb2.BackupPolicy | None = ...,
         task_id: _builtins.str = ...,
+        now: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "repositories", b"repositories", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["now", b"now", "policy", b"policy", "repositories", b"repositories", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

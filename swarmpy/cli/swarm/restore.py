@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -14,9 +13,7 @@ from swarmpy.cli.flags.times import parse_time_flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.snapshot import RESTORE_FLAGS, print_recovery_notes
-from swarmpy.cli.volume.restore import announce
-from swarmpy.cli.volume.transfers import follow
-from swarmpy.errors import SwarmError, precondition
+from swarmpy.errors import precondition
 from swarmpy.model.backup import LostData
 from swarmpy.model.backup_target import TargetAccess, check_credentials
 
@@ -56,6 +53,8 @@ def restore(session: Session, /, url: str, **values: Any) -> int:
         return 0
     if flags.any_except(flag.name for flag in _VOLUME_FLAGS):
         raise usage_error("--volumes takes only --at and --yes")
+    from swarmpy.cli.swarm.restore_volumes import VolumeRecovery
+
     lost = session.run(lambda client: client.backups.lost_data())
     if not lost:
         session.echo("No replica has its data on a node that is down.")
@@ -65,7 +64,10 @@ def restore(session: Session, /, url: str, **values: Any) -> int:
         session.echo(summary)
     elif not confirm(session, f"{summary}\nA restore discards the writes since its backup, even if the node returns."):
         return 1
-    return session.run(lambda client: _restore_volumes(session, client, lost, at))
+    errors = session.run(lambda client: VolumeRecovery(session, client, lost, at).run())
+    for message in errors:
+        session.warn(f"Error: {message}")
+    return 1 if errors else 0
 
 
 def _restore_state(session: Session, url: str, flags: FlagValues, at: float) -> None:
@@ -84,48 +86,27 @@ def _restore_state(session: Session, url: str, flags: FlagValues, at: float) -> 
         session.echo(f"Swarm restored: current node ({restored.node_id}) is now its manager, at {restored.addr}.\n")
         print_recovery_notes(session, restored.kept)
         await _reopen_target(session, client, access, read_only=flags.enabled("read-only"))
+        joining = await client.cluster.join_tokens()
+        session.echo("\nNext, add the other nodes with `swarmpy node add`, or run one of these commands on each:\n")
+        for role, token in (("manager", joining.tokens.manager), ("worker", joining.tokens.worker)):
+            session.echo(f"    {session.program_name} swarm join --token {token} {joining.addr}    # as a {role}")
 
     session.run(work)
-    session.echo("Next, join the other nodes, and then run `swarmpy swarm restore --volumes`.")
+    session.echo("\nThen run `swarmpy swarm restore --volumes`.")
 
 
 async def _reopen_target(session: Session, client: Client, access: TargetAccess, *, read_only: bool) -> None:
     """Store the URL and the credentials that have just worked, since those in the snapshot may be outdated."""
     targets = await client.backups.targets()
-    for target in [one for one in targets if one.url == access.url or len(targets) == 1]:
-        await client.backups.update_target(
-            target.id, url=access.url, credentials=access.credentials, read_only=read_only
-        )
-        session.echo(f"\nBackup target {target.name} {'stays read-only' if read_only else 'is writable again'}.")
-
-
-async def _restore_volumes(session: Session, client: Client, lost: Sequence[LostData], at: float) -> int:
-    """Start all restores before waiting for any, since one service may not become ready without another."""
-    for node_id in sorted({one.node_id for one in lost} - {""}):
-        await client.backups.adopt(node_id)
-    by_replica: dict[str, list[str]] = {}
-    for one in lost:
-        if one.has_backups and not one.node_id:
-            by_replica.setdefault(one.replica, []).append(one.source)
-    transfers, errors = [], []
-    for volumes in by_replica.values():
-        try:
-            transfers.append(await client.backups.restore(volumes, at=at))
-            announce(session, transfers[-1])
-        except SwarmError as error:
-            errors.append(error.message)
-    for transfer in transfers:
-        try:
-            await follow(session, client, transfer)
-        except SwarmError as error:
-            errors.append(error.message)
-    missing = (one for one in lost if not one.has_backups and not one.node_id)
-    errors += (
-        f"{one.source} has no backup: `swarmpy service release {one.replica}` starts without it" for one in missing
-    )
-    for message in errors:
-        session.warn(f"Error: {message}")
-    return 1 if errors else 0
+    for target in targets:
+        if target.url == access.url or len(targets) == 1:
+            await client.backups.update_target(
+                target.id, url=access.url, credentials=access.credentials, read_only=read_only
+            )
+            session.echo(f"\nBackup target {target.name} {'stays read-only' if read_only else 'is writable again'}.")
+        elif not read_only:
+            command = f"swarmpy backup target update --writable {target.name}"
+            session.echo(f"\nBackup target {target.name} gets no backups until you run `{command}`.")
 
 
 def _describe(lost: LostData) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -15,6 +16,7 @@ from swarmpy.model.validate.checks import check_duration, check_no_nul
 from swarmpy.model.validate.names import check_config_or_secret_name
 
 MAX_PAUSE_S: Final = 600.0
+_SHELL_OPERATOR: Final = re.compile(r"\|\|?|&&|<|[12&]?>\S*")
 
 
 def check_backup(spec: ServiceSpec) -> Iterator[Problem]:
@@ -30,6 +32,8 @@ def check_backup(spec: ServiceSpec) -> Iterator[Problem]:
             "the service writes to no named local volume, and bind mounts and volumes with a driver or options, such "
             "as those on a file server, are not backed up: mount a volume, or remove the backup settings",
         )
+    elif any(".Task.ID" in one.source or ".Task.Name" in one.source for one in backed_up_mounts(spec.task)):
+        yield Problem("backup", "a volume that is named after its task cannot be backed up: use {{.Task.Slot}}")
     elif spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         yield Problem("backup", "with the volume affinity none, a task may get an empty volume: remove one of them")
     try:
@@ -55,11 +59,14 @@ def _check_commands(policy: BackupPolicy) -> Iterator[Problem]:
             yield Problem(path, f"applies only to the mode dump, not to {policy.mode}: remove it")
         elif policy.mode is BackupMode.DUMP and not (command and command[0]):
             yield Problem(path, f"is missing: give the command that {purpose}")
+        if operator := next(filter(_SHELL_OPERATOR.fullmatch, command), None):
+            yield Problem(path, f"has `{operator}`, but runs without a shell: write `bash -o pipefail -c '...'`")
         yield from check_no_nul(path, "".join(command))
 
 
 def _check_dumped_service(spec: ServiceSpec) -> Iterator[Problem]:
     if len({mount.source for mount in backed_up_mounts(spec.task)}) > 1:
-        yield Problem("backup.mode", "a dump stands for one volume, but the service has several: use the mode pause")
+        fix = "use the mode pause, or make those without data anonymous volumes"
+        yield Problem("backup.mode", f"a dump stands for one volume, but the service has several: {fix}")
     if spec.autoscaling is not None and spec.autoscaling.idle_after_s:
         yield Problem("backup.mode", "a dump needs a running task, but the service scales to zero: use the mode pause")

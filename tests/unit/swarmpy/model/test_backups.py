@@ -12,15 +12,16 @@ from swarmpy.cli.backup.credentials import CREDENTIAL_FLAGS, read_credentials
 from swarmpy.cli.flags.field_mapping import flag_for_field
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.flags import CREATE_FLAGS
+from swarmpy.cli.swarm.restore_volumes import held_back
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.backup import BackupPoint, select_point
+from swarmpy.model.backup import BackupPoint, saved_together, select_point
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.backup_target import TargetAccess, TargetCredentials, check_credentials
 from swarmpy.model.validate import validate_service
 from swarmpy.parsing.backup import SETTINGS, format_settings, with_settings
 from swarmpy.restic.errors import ErrorOutput
 from swarmpy.restic.process import build_command, restic_location
-from swarmpy.restic.repository import Snapshot, expired
+from swarmpy.restic.repository import Snapshot, abandoned, expired
 from swarmpy.security.recovery_key import check_recovery_key, new_recovery_key, repository_access
 from tests.unit.swarmpy.model.test_autoscaling import spec_from
 
@@ -42,6 +43,9 @@ KEY = new_recovery_key(bytes)
         (f"{VOLUME} --backup-max-pause 1h", "backup-max-pause", "at most 600s"),
         (f"{VOLUME} --backup-dump save", "backup-restore", "is missing"),
         (f"{VOLUME} --backup-restore load", "backup-restore", "only to the mode dump"),
+        ("--backup-keep 1d --mount src=db-{{.Task.ID}},dst=/db", "backup", "named after its task"),
+        (f"{DUMP} --backup-dump 'save | gzip'", "backup-dump", "has `|`, but runs without a shell"),
+        (f"{DUMP} --backup-dump 'save 2>/dev/null'", "backup-dump", "without a shell"),
         (f"{DUMP} --mount src=wal,dst=/wal", "backup-mode", "has several"),
         (f"{DUMP} --idle-after 1m -p 80:80", "backup-mode", "scales to zero"),
     ],
@@ -141,13 +145,49 @@ def test_select_point():
         select_point(points, "db", ref="c")
 
 
-def test_retention_counts_from_the_latest_backup_and_spares_the_snapshots_of_users():
-    def snapshot(name, at, *tags):
-        return Snapshot(id=name, time=datetime.fromtimestamp(at, UTC), tags=tags)
+def test_volumes_are_restored_from_the_last_run_that_saved_all_of_them():
+    a1, a2, b1, c3 = (BackupPoint(id=name, run=name[1]) for name in ("a1", "a2", "b1", "c3"))
+    assert saved_together([a2, b1], [[a1, a2], [b1]]) == [a1, b1]
+    assert saved_together([a2, c3], [[a1, a2], [c3]]) == [a2, c3]
 
+
+@pytest.mark.parametrize(
+    ("times", "replicas", "waiting"),
+    [
+        ({"a": 2, "b": 1, "c": 3}, 3, ["b"]),
+        ({"a": 1, "b": 2}, 3, ["a"]),  # the survivor has the newest data, and must be part of the first majority
+        ({"a": 1, "b": 2}, 5, []),
+        ({"a": 1, "b": 2}, 2, []),
+    ],
+)
+def test_the_members_with_the_newest_backups_form_the_first_majority(times, replicas, waiting):
+    assert held_back(times, replicas) == waiting
+
+
+def snapshot(name, at, *tags):
+    return Snapshot(id=name, time=datetime.fromtimestamp(at, UTC), tags=tags)
+
+
+def test_retention_keeps_the_newest_backups_whatever_their_age():
+    snapshots = [snapshot(str(at), at, "backup") for at in (3, 1, 2, 1000)]
+    assert expired(snapshots, snapshots[-1].point, 10) == ["1"]
+
+
+def test_a_failed_run_leaves_one_warm_up_and_none_of_its_backups():
+    snapshots = [snapshot("good", 1, "backup", "run-1"), snapshot("earlier", 2, "warm-up", "run-2")]
+    snapshots += [snapshot("first pass", 3, "warm-up", "run-3"), snapshot("partial", 4, "backup", "run-3")]
+    assert abandoned(snapshots, "run-3") == ["partial", "earlier"]
+
+
+def test_retention_counts_from_the_latest_backup_and_spares_the_snapshots_of_users():
     latest = snapshot("latest", 100, "backup")
     snapshots = [snapshot("own", 1), snapshot("old", 89, "backup"), snapshot("kept", 90, "backup")]
-    snapshots += [snapshot("first pass", 99, "warm-up"), latest]
+    snapshots += [
+        snapshot("a", 91, "backup"),
+        snapshot("b", 92, "backup"),
+        snapshot("first pass", 99, "warm-up"),
+        latest,
+    ]
     assert expired(snapshots, latest.point, 10) == ["old", "first pass"]
     assert expired(snapshots, latest.point, 0) == []
 
@@ -159,6 +199,9 @@ def test_retention_counts_from_the_latest_backup_and_spares_the_snapshots_of_use
         ("Stat(<config/>) returned error, retrying after 1s: x509: unknown authority", None, "--ca-cert", False),
         ('{"message_type":"exit_error","code":11,"message":"locked by PID 1"}', 11, "30 minutes", False),
         ('{"message_type":"error","error":{"message":"read a: input/output error"}}', 3, "a: input/output", False),
+        ("Load(<data/1>) returned error, retrying after 1m2.5s: connection refused", None, "is running", True),
+        ("Load(<data/1>) returned error, retrying after 950ms: connection refused", None, "is running", False),
+        ("Fatal: write /restic/restic-temp-pack-1: no space left on device", 1, "space on the node", True),
         ("", -9, "restic ended with status -9", False),
     ],
 )
@@ -167,3 +210,18 @@ def test_failures_of_restic_have_a_cause_and_a_fix(line, exit_code, text, is_fat
     output.add(line)
     error = output.to_error("/mnt/a", exit_code)
     assert (text in error.message, error.code, output.is_fatal) == (True, Code.FAILED_PRECONDITION, is_fatal)
+
+
+@pytest.mark.parametrize(
+    ("causes", "has_succeeded"),
+    [
+        (["open a: no such file or directory", "file b changed type, refusing to archive"], True),
+        (["read c: input/output error", "open a: no such file or directory"], False),
+        ([], False),
+    ],
+)
+def test_a_backup_may_lack_only_files_that_have_vanished(causes, has_succeeded):
+    output = ErrorOutput()
+    for cause in causes:
+        output.add(f'{{"message_type":"error","error":{{"message":"{cause}"}}}}')
+    assert (output.has_succeeded(3), output.has_succeeded(1)) == (has_succeeded, False)

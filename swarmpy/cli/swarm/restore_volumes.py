@@ -1,0 +1,96 @@
+"""`swarmpy swarm restore --volumes`: starts the restores of lost nodes' volumes in a safe order, and follows them.
+
+The members of a cluster such as etcd are backed up one after another, so each backup has more commits than the last. If
+the two older ones of three were to start first, they would elect a leader that lacks commits which the third has
+applied. So the newest backups that make a majority are restored first, and the others once those members are ready.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.cli.session import Session
+from swarmpy.cli.volume.restore import announce
+from swarmpy.cli.volume.transfers import follow
+from swarmpy.errors import SwarmError
+from swarmpy.model.backup import LostData
+from swarmpy.model.volume_transfer import VolumeTransfer
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+
+def held_back(backup_times: Mapping[str, float], replicas: int) -> list[str]:
+    """Return the replicas that wait for the others, given the backup time of each one that is to be restored."""
+    needed = replicas // 2 + 1 - max(0, replicas - len(backup_times))
+    return sorted(backup_times, key=backup_times.__getitem__, reverse=True)[needed:] if needed > 0 else []
+
+
+class VolumeRecovery:
+    """One run of the command. `at` is the Unix time of the data to restore, or 0 for the latest."""
+
+    def __init__(self, session: Session, client: Client, lost: Sequence[LostData], at: float) -> None:
+        self._session, self._client, self._lost, self._at = session, client, lost, at
+        self._errors: list[str] = []
+        self._volumes: dict[str, list[str]] = {}
+        for one in lost:
+            if one.has_backups and not one.node_id:
+                self._volumes.setdefault(one.replica, []).append(one.source)
+            elif not one.node_id:
+                release = f"`swarmpy service release {one.replica}`"
+                self._errors.append(f"{one.source} has no backup: {release} starts without it")
+
+    async def run(self) -> list[str]:
+        """Return the errors. One failure does not stop the other restores."""
+        for node_id in sorted({one.node_id for one in self._lost} - {""}):
+            await self._client.backups.adopt(node_id)
+        remaining = list(self._volumes)
+        while remaining:
+            by_service: dict[str, list[str]] = {}
+            for replica in remaining:
+                by_service.setdefault(replica.rpartition(".")[0], []).append(replica)
+            refused: dict[str, str] = {}
+            with unwrap_exception_group():
+                async with asyncio.TaskGroup() as group:
+                    for service, replicas in by_service.items():
+                        group.create_task(self._restore_service(service, replicas, refused))
+            if len(refused) == len(remaining):
+                return [*refused.values(), *self._errors]
+            remaining = sorted(refused)  # a constraint may need the task of a service that has started meanwhile
+        return self._errors
+
+    async def _restore_service(self, service: str, replicas: Sequence[str], refused: dict[str, str]) -> None:
+        """Restore a service's replicas, and add the error of each one that could not start to `refused`."""
+        try:
+            later = await self._held_back(service, replicas)
+        except SwarmError as error:
+            refused.update(dict.fromkeys(replicas, error.message))
+            return
+        for batch in ([one for one in replicas if one not in later], later):
+            transfers = []
+            for replica in batch:
+                try:
+                    transfers.append(await self._client.backups.restore(self._volumes[replica], at=self._at))
+                    announce(self._session, transfers[-1])
+                except SwarmError as error:
+                    refused[replica] = error.message
+            await asyncio.gather(*map(self._follow, transfers))
+
+    async def _held_back(self, service: str, replicas: Sequence[str]) -> list[str]:
+        if len(replicas) == 1:
+            return []
+        times = {}
+        for replica in replicas:
+            points = await self._client.backups.points(self._volumes[replica][0])
+            usable = (one.created_at for one in points if not self._at or int(one.created_at) <= self._at)
+            times[replica] = max(usable, default=0.0)
+        return held_back(times, (await self._client.services.get(service)).service.desired_replicas)
+
+    async def _follow(self, transfer: VolumeTransfer) -> None:
+        try:
+            await follow(self._session, self._client, transfer)
+        except SwarmError as error:
+            self._errors.append(error.message)
