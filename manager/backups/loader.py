@@ -83,6 +83,10 @@ def loader_task(view: StoreView, loader_id: str) -> Task | None:
     return task
 
 
+def is_loader_of(service_name: str, transfer: VolumeTransfer) -> bool:
+    return service_name.endswith(loader_name("", transfer))
+
+
 def loader_ids(view: StoreView, transfer: VolumeTransfer) -> set[str]:
     """Return the ids of a transfer's loaders, including removed ones whose tasks are still stored."""
-    return {one.service_id for one in view.all(SERVICE_VERSIONS) if one.name.endswith(loader_name("", transfer))}
+    return {one.service_id for one in view.all(SERVICE_VERSIONS) if is_loader_of(one.name, transfer)}

@@ -180,7 +180,7 @@ def _due_jobs(view: StoreView, covered: Mapping[str, Covered], now: float) -> It
 
 
 def _follows_volumes(view: StoreView, job: Job, now: float) -> bool:
-    """Return whether to save the swarm's state because a round of volume backups has ended since it was last saved."""
+    """Return whether to save the swarm's state because a round of backups has ended, or data has moved, since."""
     if job.node_id or job.work is not BackupWork.BACKUP:
         return False
     state = _status(view, job.covered[0])
@@ -189,6 +189,8 @@ def _follows_volumes(view: StoreView, job: Job, now: float) -> bool:
         return False
     saved_at = state.latest.created_at
     is_behind = any(saved_at < one.backup.ended_at <= now and not one.backup.error for one in volumes)
+    moves = (one for one in view.all(VOLUME_TRANSFERS) if one.is_committed and not one.is_in_place)
+    is_behind |= any(saved_at < one.updated_at <= now for one in moves)
     is_round_over = not any(one.backup.running_since for one in volumes)
     return is_behind and (is_round_over or now >= state.backup.ended_at + OVERDUE_AFTER_S)
 

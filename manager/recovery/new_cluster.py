@@ -9,14 +9,25 @@ from typing import Any
 import msgspec
 
 from swarmpy.errors import precondition
+from swarmpy.manager.backups.loader import is_loader_of
 from swarmpy.manager.maintenance.plan import after_recovery
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.state import StoreState
-from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NODES, UPGRADES, VOLUME_CLAIMS, Table
+from swarmpy.manager.store.tables import (
+    BACKUP_TARGETS,
+    CLUSTERS,
+    NODES,
+    SERVICES,
+    UPGRADES,
+    VOLUME_CLAIMS,
+    VOLUME_TRANSFERS,
+    Table,
+)
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.volume_transfer import TransferStep
 
 
 @dataclass(frozen=True)
@@ -76,6 +87,7 @@ def force_new_cluster(
         *(_put(NODES, _clear_boot_id(node), revision) for node in workers),
         *(_put(UPGRADES, after_recovery(upgrade), revision) for upgrade in state.rows(UPGRADES).all()),
         *(_protect_data(state, revision) if is_restore else ()),
+        *(_end_transfers(state, revision) if is_restore else ()),
     ]
     data = codec.encode_entry(state.digest, revision, [codec.EncodedTransaction(changes)])
     state.apply(index, data)
@@ -100,6 +112,16 @@ def _protect_data(state: StoreState, revision: int) -> Iterator[codec.EncodedCha
     for claim in state.rows(VOLUME_CLAIMS).all() if targets else ():
         if claim.has_data:
             yield _put(VOLUME_CLAIMS, msgspec.structs.replace(claim, is_pinned=True), revision)
+
+
+def _end_transfers(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:
+    """End the transfers that were running when the snapshot was saved. Repeating one would replace newer data."""
+    error = "the swarm was restored from a snapshot that was saved meanwhile; check where the data is"
+    for transfer in (one for one in state.rows(VOLUME_TRANSFERS).all() if not one.has_ended):
+        ended = msgspec.structs.replace(transfer, step=TransferStep.ENDED, error=error, message="")
+        yield _put(VOLUME_TRANSFERS, ended, revision)
+        loaders = (one for one in state.rows(SERVICES).all() if is_loader_of(one.name, transfer))
+        yield from (codec.encode_change(SERVICES, one.id, None) for one in loaders)
 
 
 def _sole_manager_row(known: Node | None, founder: RecoveringManagerInfo, member_id: int, now_s: float) -> Node:

@@ -57,21 +57,24 @@ class ErrorOutput:
     def __init__(self) -> None:
         self.retries = 0
         self.is_fatal = False
-        self._has_other_errors = False
+        self._has_vanished = self._has_other_errors = False
         self._causes: deque[str] = deque(maxlen=_MAX_CAUSES)
 
     def add(self, line: str) -> None:
         retry = _RETRY.search(line)
         self.retries += retry is not None
         if cause := " ".join(_NOISE.sub("", retry["cause"] if retry else _message_of(line)).split()):
-            self.is_fatal |= bool(_FATAL.search(cause) or (retry and _MINUTES.match(retry["delay"])))
-            self._has_other_errors |= '"message_type":"error"' in line and not _VANISHED.search(cause)
+            is_about_file = '"message_type":"error"' in line
+            if is_about_file and _VANISHED.search(cause):
+                self._has_vanished = True
+            else:  # only then, since a file's name can match any pattern
+                self._has_other_errors |= is_about_file
+                self.is_fatal |= bool(_FATAL.search(cause) or (retry and _MINUTES.match(retry["delay"])))
             self._causes.append(cause[:_MAX_CAUSE_LENGTH])
 
     def has_succeeded(self, exit_code: int) -> bool:
         """A backup has also succeeded if it lacks only files that were deleted or replaced while it ran."""
-        has_vanished = any(map(_VANISHED.search, self._causes))
-        return exit_code == 0 or (exit_code == _FILES_MISSING and has_vanished and not self._has_other_errors)
+        return exit_code == 0 or (exit_code == _FILES_MISSING and self._has_vanished and not self._has_other_errors)
 
     def to_error(self, location: str, exit_code: int | None) -> SwarmError:
         """Return the error for a run on the repository at `location`. Its code is NOT_FOUND only if there is none."""

@@ -114,6 +114,17 @@ async def test_a_scheduled_backup_is_followed_by_a_trial_and_by_the_swarms_state
 
 
 @scenario
+async def test_the_swarms_state_is_saved_after_a_move(world):
+    await world.back_up()
+    await world.move()
+    moved = await world.ended()
+    await world.cluster.wait(5)
+    saves = len(world.target.points[""])
+    await world.cluster.wait(60)
+    assert world.target.points[""][-1].created_at >= moved.updated_at and len(world.target.points[""]) == saves
+
+
+@scenario
 async def test_every_member_is_backed_up_and_only_one_at_a_time(world):
     await world.back_up(name=QUORUM)
     assert [len(world.target.points[f"shop_member{slot}"]) for slot in (1, 2, 3)] == [1, 1, 1]

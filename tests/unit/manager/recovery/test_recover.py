@@ -13,6 +13,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import write_atomic
 from swarmpy.manager.api.snapshots import save_snapshot
+from swarmpy.manager.backups.loader import loader_name
 from swarmpy.manager.membership.member_record import RaftMemberRecord
 from swarmpy.manager.raft.log.disk import Disk
 from swarmpy.manager.raft.log.replay import replay
@@ -20,7 +21,16 @@ from swarmpy.manager.raft.types import ConfState, LogMetadata
 from swarmpy.manager.recovery.recover import recover
 from swarmpy.manager.recovery.source import RecoverySource, read_log
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, CONFIGS, NODES, UPGRADES, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import (
+    BACKUP_TARGETS,
+    CLUSTERS,
+    CONFIGS,
+    NODES,
+    SERVICES,
+    UPGRADES,
+    VOLUME_CLAIMS,
+    VOLUME_TRANSFERS,
+)
 from swarmpy.model import features
 from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.cluster import Cluster
@@ -28,9 +38,12 @@ from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.reboot import NodeReboot
 from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.upgrade import UPGRADE_ID, NodeUpgrade, Upgrade
 from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.security.identity import Identity
 from tests.support.clock import FakeClock
 from tests.support.recovery import CrashingDisk, SimulatedCrash, counting_bytes, make_sealer, write_log
@@ -215,6 +228,21 @@ async def test_a_restored_swarm_with_backups_waits_for_its_data_and_writes_to_no
     state = opened(directory)[0].state
     assert [claim.is_pinned for claim in state.rows(VOLUME_CLAIMS).all()] == [has_target]
     assert [target.is_read_only for target in state.rows(BACKUP_TARGETS).all()] == [True] * has_target
+
+
+async def test_a_restored_swarm_repeats_no_transfer(directory: Path) -> None:
+    transfer = VolumeTransfer(id="t1", kind=TransferKind.RESTORE, volumes=("db",))
+    async with running_store() as store:
+        await fill(store)
+        await put(store, VOLUME_TRANSFERS, transfer)
+        for name in ("db", loader_name("db", transfer)):
+            await put(store, SERVICES, Service(id=name, spec=ServiceSpec(name=name)))
+        write_atomic(directory / STATE_FILE, b"".join([piece async for piece in save_snapshot(store, 6, NOW_S)]))
+    give(directory, RESTORE)
+    run(directory, who=identity("n9"))
+    state = opened(directory)[0].state
+    assert [(one.has_ended, bool(one.error)) for one in state.rows(VOLUME_TRANSFERS).all()] == [(True, True)]
+    assert [service.name for service in state.rows(SERVICES).all()] == ["db"]
 
 
 def test_same_order_is_executed_once(directory: Path, entries: list[bytes]) -> None:

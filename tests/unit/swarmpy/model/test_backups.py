@@ -215,7 +215,7 @@ def test_failures_of_restic_have_a_cause_and_a_fix(line, exit_code, text, is_fat
 @pytest.mark.parametrize(
     ("causes", "has_succeeded"),
     [
-        (["open a: no such file or directory", "file b changed type, refusing to archive"], True),
+        (["open quota: no such file or directory", "file b changed type, refusing to archive"], True),
         (["read c: input/output error", "open a: no such file or directory"], False),
         ([], False),
     ],
@@ -224,4 +224,4 @@ def test_a_backup_may_lack_only_files_that_have_vanished(causes, has_succeeded):
     output = ErrorOutput()
     for cause in causes:
         output.add(f'{{"message_type":"error","error":{{"message":"{cause}"}}}}')
-    assert (output.has_succeeded(3), output.has_succeeded(1)) == (has_succeeded, False)
+    assert (output.has_succeeded(3), output.has_succeeded(1), output.is_fatal) == (has_succeeded, False, False)
