@@ -247,6 +247,41 @@ async def test_an_update_during_the_stop_starts_no_task_before_the_commit(world:
     await world.assert_runs_with_every_write(world.other)
 
 
+async def _deploy(world: World) -> None:
+    old = world.cluster.service(DATABASE)
+    task = replace(old.spec.task, container=replace(old.spec.task.container, image=shop.image(old.spec_version)))
+    spec = to_proto(replace(old.spec, task=task))
+    await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
+
+
+async def _roll_back(world: World) -> None:
+    old = world.cluster.service(DATABASE)
+    await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, rollback=True)
+
+
+INTERRUPTIONS = {
+    "update": _deploy,
+    "rollback": _roll_back,
+    "reboot source": lambda world: world.reboot(world.home),
+    "reboot destination": lambda world: world.reboot(world.other),
+}
+
+
+@pytest.mark.parametrize("interruption", INTERRUPTIONS)
+@pytest.mark.parametrize("call", ["copy", "final copy", "set aside"])
+@scenario
+async def test_no_write_is_lost_to_another_operation_during_a_move(world: World, call: str, interruption: str) -> None:
+    await world.cluster.call(ADMIN, "RemoveService", ref=QUORUM)
+    await _deploy(world)
+    await world.cluster.wait(15)
+    world.disks.faults[call] = functools.partial(INTERRUPTIONS[interruption], world)
+    await world.move()
+    transfer = await world.ended()
+    await world.until(lambda: not any(map(world.step, NODE_NAMES)), always=world.has_one_writer)
+    await world.assert_runs_with_every_write(world.other if transfer.is_committed else world.home)
+    assert not transfer.error or interruption.startswith("reboot")
+
+
 @scenario
 async def test_a_replica_that_has_failed_over_during_the_copy_ends_the_move(world: World) -> None:
     async def drain() -> None:

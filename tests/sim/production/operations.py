@@ -259,6 +259,7 @@ DATA_OPERATIONS = {
     Operations.move_volume: 8,
     Operations.deploy: 2,
     Operations.restart: 1,
+    Operations.roll_back: 1,
     Operations.drain: 2,
     Operations.reboot: 1,
     Operations.acknowledge_data: 1,

@@ -49,6 +49,8 @@ class TaskObserver:
     def stopping(self, process: Process) -> None:
         if process.version.name != QUORUM:
             return
+        if process.reason == f"node {process.node} is down":
+            return  # it was missing itself when it was stopped, and its node learns of that only now
         # A member that has only just vanished does not count: the manager cannot know yet.
         tasks = self.cluster.store.view().find(TASKS, "service_id", process.version.service_id)
         ready = {task.slot for task in tasks if task.ready and self.cluster.node(task.node_id).state is NodeState.READY}
