@@ -25,14 +25,13 @@ RSYNC_SENDER: Final = (
     f"--config={Path(__file__).resolve().with_name('rsyncd.conf')}",
     ".",
 )
-RSYNC_RECEIVER: Final = (
+_RSYNC_RECEIVER: Final = (
     # rsync reaches its peer only through a remote shell. This one connects it to our standard input and output.
     *("sh", "-c", 'exec "$@" 3<&0 4>&1 </dev/null >&2', "sh"),
     *("rsync", "--rsh=sh -c 'exec 5<&0; cat <&5 >&4 & exec cat <&3'", "--blocking-io", "--timeout=300"),
     *("--archive", "--hard-links", "--acls", "--xattrs", "--sparse", "--numeric-ids", "--delete"),
     "--modify-window=-1",  # compare nanoseconds
     *("--compress", "--compress-level=1"),  # the holes of sparse files are sent as zeros
-    *("source::volume/", "."),
 )
 RSYNC_FILES_VANISHED: Final = 24
 
@@ -42,6 +41,12 @@ TAR_UNPACK: Final = ("tar", "--extract", *_TAR_OPTIONS, "--same-owner", "--same-
 """With `--ignore-zeros`, tar reads its input to the end, where a compressed archive has its checksum."""
 
 DISK_USAGE: Final = ("du", "--summarize", "--block-size=1", ".")
+FIND_HARD_LINK: Final = ("find", ".", "-type", "f", "-links", "+1", "-print", "-quit")
+
+
+def rsync_receiver(*, in_place: bool) -> tuple[str, ...]:
+    """Return the command that receives a volume. `in_place` writes only the changed blocks, instead of a new file."""
+    return (*_RSYNC_RECEIVER, *(("--inplace",) if in_place else ()), "source::volume/", ".")
 
 
 def find_changed(since: float) -> tuple[str, ...]:
@@ -87,6 +92,19 @@ async def run_program(
             errors = await race(finish(), _write_input(process, source))
     if process.returncode not in accepted:
         raise _failure(action, errors.decode(errors="replace"), process.returncode)
+
+
+async def read_program(
+    action: str, command: Sequence[str], directory: Path, *, accepted: Collection[int] = (0,)
+) -> bytes:
+    """Return the short output of a program. Raises like `run_program`."""
+    output = bytearray()
+
+    async def collect(chunk: bytes) -> None:
+        output.extend(chunk)
+
+    await run_program(action, command, directory, sink=collect, accepted=accepted)
+    return bytes(output)
 
 
 @contextlib.asynccontextmanager

@@ -191,7 +191,7 @@ class VolumeStore:
                 self._write(msgspec.structs.replace(volume, filled=True))
                 return None
             copy.mkdir()
-            _copy_metadata(copy, data)
+            copy_metadata(copy, data)
             return copy
 
     def finish_populate(self, name: str) -> None:
@@ -213,7 +213,7 @@ class VolumeStore:
         for path in staged.iterdir():
             if not os.path.lexists(data / path.name):  # a container may have written it meanwhile
                 path.rename(data / path.name)
-        _copy_metadata(data, staged)
+        copy_metadata(data, staged)
         self._write(msgspec.structs.replace(volume, filled=True))
         shutil.rmtree(staged)
 
@@ -314,7 +314,7 @@ def _log_removal_error(
         _log.warning("volume_file_removal_failed", path=path, error=str(exc_info[1]))
 
 
-def _copy_metadata(directory: Path, like: Path) -> None:
+def copy_metadata(directory: Path, like: Path) -> None:
     """Copy the owner, mode, extended attributes and timestamps of `like` to `directory`."""
     info = like.stat()
     os.chown(directory, info.st_uid, info.st_gid)

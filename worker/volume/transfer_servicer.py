@@ -46,12 +46,14 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
         begin, header = (await _next(requests)).begin, (await _next(requests)).header
         transfer_id, labels = _checked_id(begin.transfer_id), dict(header.labels)
         async with self._transfers.open_staging(transfer_id, begin.name, labels, header.size_bytes) as staging:
+            in_place = not await staging.has_hard_links()  # meanwhile, the sender looks for its changed files
             while (message := await _next(requests)).HasField("changed_paths"):
                 await staging.invalidate(message.changed_paths)
             await staging.receive(
                 _data(message.data, requests),
                 lambda data: context.write(pb.RsyncMessage(data=data)),
                 is_final=begin.is_final,
+                in_place=in_place,
             )
 
     async def Swap(self, request: pb.TransferVolumes, context: Any) -> pb.SwapVolumesResponse:

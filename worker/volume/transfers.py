@@ -30,8 +30,8 @@ from swarmpy.worker.volume import programs
 from swarmpy.worker.volume.catalog import VolumeCatalog, format_containers
 from swarmpy.worker.volume.directory_lock import exclusive_directory
 from swarmpy.worker.volume.inventory import is_plain_directory
-from swarmpy.worker.volume.programs import Sink, run_program
-from swarmpy.worker.volume.store import Volume
+from swarmpy.worker.volume.programs import Sink, read_program, run_program
+from swarmpy.worker.volume.store import Volume, copy_metadata
 
 RESERVED_BYTES: Final = 64 * 1024 * 1024
 """The space that a move must leave free, for the node's own state."""
@@ -125,6 +125,8 @@ class VolumeTransfers:
             raise precondition(f"volume {staged} exists already: run the command again")  # tar would follow its links
         try:
             async with self.open_staging(transfer_id, name, existing.labels if existing else {}) as staging:
+                if existing is not None:  # the archive may have no entry for its root
+                    await asyncio.to_thread(copy_metadata, self._store.data_dir(staged), self._store.data_dir(name))
                 await staging.unpack(archive)
         except BaseException:
             with contextlib.suppress(SwarmError):  # the first error is the one to report
@@ -202,13 +204,8 @@ class VolumeTransfers:
         return usage.containers_using(Volume(name=name), str(self._store.data_dir(name))) & set(usage.standalone_ids)
 
     async def _size_bytes(self, name: str) -> int:
-        output = bytearray()
-
-        async def collect(chunk: bytes) -> None:
-            output.extend(chunk)
-
         directory = self._store.data_dir(name)
-        await run_program(f"measure volume {name}", programs.DISK_USAGE, directory, sink=collect, accepted=(0, 1))
+        output = await read_program(f"measure volume {name}", programs.DISK_USAGE, directory, accepted=(0, 1))
         return int(output.split()[0])
 
     async def _sync(self, name: str) -> None:
@@ -232,12 +229,15 @@ class StagingVolume:
             raise invalid(f"the sender of volume {self._name} has named a path that is too long")
         await run_to_completion(run_tree_operation(_touch_files, self._directory.resolve(), complete))
 
-    async def receive(self, source: AsyncIterator[bytes], sink: Sink, *, is_final: bool) -> None:
-        """Run the receiving rsync."""
+    async def has_hard_links(self) -> bool:
+        return bool(await read_program(f"copy volume {self._name}", programs.FIND_HARD_LINK, self._directory))
+
+    async def receive(self, source: AsyncIterator[bytes], sink: Sink, *, is_final: bool, in_place: bool) -> None:
+        """Run the receiving rsync. `in_place` would corrupt files that are hard links here, but no longer there."""
         programs.require_rsync()
         await run_program(
             f"copy volume {self._name}",
-            programs.RSYNC_RECEIVER,
+            programs.rsync_receiver(in_place=in_place),
             self._directory,
             source=source,
             sink=sink,

@@ -150,6 +150,12 @@ async def test_an_export_can_be_imported_with_the_labels_of_the_volume(node: Vol
     assert node.volumes.get(STAGED).labels[STACK_LABEL] == "shop"
 
 
+async def test_an_archive_without_a_root_entry_keeps_the_mode_of_the_volume(node: VolumeNode) -> None:
+    node.volumes.data_dir("db").chmod(0o770)
+    await node.transfers.import_(ID, "db", chunks(archive(("rows", "new"))))
+    assert node.volumes.data_dir(STAGED).stat().st_mode & 0o777 == 0o770
+
+
 @pytest.mark.parametrize(
     "data",
     [b"", b"not an archive" * 100, archive(("a", "1"), ("b", "2"))[:1024], archive(("a", "1" * 5000))[:2000]],
