@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -11,16 +12,23 @@ from swarmpy.errors import invalid, precondition
 from swarmpy.manager.policy.command_jobs import command_job
 from swarmpy.manager.policy.volume_affinity import affinity_with
 from swarmpy.manager.policy.volume_users import active_transfer, mounted_volumes
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import constraints
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import LogDriver, ServiceSpec
 from swarmpy.model.states import Availability, MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.validate.names import MAX_NAME
+
+_PROXY_LABELS: Final = ("traefik.", "caddy")
+"""The prefixes of the labels by which reverse proxies find their backends."""
+_LOG_DRIVER: Final = LogDriver(name="json-file", options={"max-size": "100m", "max-file": "2"})
+"""The client may read the output from the log, of which the service's own driver could keep little or nothing."""
+_IDLE: Final = ("sh", "-c", "sleep 60 && while kill -0 -1 2>/dev/null; do sleep 1; done")
+"""Gives the client a minute to connect, and then ends once the container has no other process. Signal 0 only checks."""
 
 
 def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str]) -> ServiceSpec:
@@ -36,6 +44,9 @@ def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str
         raise invalid("name a service and a command, as in `swarmpy service run web -- ls`")
     tasks = [task for task in view.find(TASKS, "service_id", service.id) if task.desired_state is not TaskState.REMOVE]
     slot = slot or min((task.slot for task in tasks if task.slot), default=1)
+    claims = view.find(VOLUME_CLAIMS, "service", service.name.casefold())
+    if slot > 1 and slot not in {*(task.slot for task in tasks), *(claim.slot for claim in claims)}:
+        raise precondition(f"service {service.name} has no replica {slot}: see `swarmpy service ps {service.name}`")
     placement = service.spec.task.placement
     # The job is another service, so constraints on services could keep it away from the replica.
     rules = [text for text in placement.constraints if constraints.parse(text).key != constraints.SERVICE]
@@ -47,7 +58,20 @@ def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str
         raise precondition(
             f"a mount of {service.name} computes its source from the slot: use a plain {{{{.Task.Slot}}}}"
         )
-    return spec
+    container = spec.task.container
+    container = replace(container, labels=_without_proxy_labels(container.labels), tty=False, open_stdin=False)
+    task = replace(spec.task, container=container, log_driver=_LOG_DRIVER)
+    return replace(spec, labels=_without_proxy_labels(spec.labels), task=task)
+
+
+def waiting_for_exec(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec of a job whose task only idles, so that an exec session can run the command in it."""
+    container = replace(spec.task.container, command=_IDLE, args=(), stop_signal="SIGKILL")
+    return replace(spec, task=replace(spec.task, container=container))
+
+
+def _without_proxy_labels(labels: Mapping[str, str]) -> dict[str, str]:
+    return {key: value for key, value in labels.items() if not key.startswith(_PROXY_LABELS)}
 
 
 def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Task]) -> Node | None:
@@ -59,8 +83,6 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     if not node_ids and any(mount.type is not MountType.TMPFS for mount in version.task.container.mounts):
         node_ids = sorted(task.node_id for task in tasks if task.is_wanted and task.node_id and task.slot in (0, slot))
     if not node_ids:
-        if slot > 1 and not any(task.slot == slot for task in tasks):
-            raise precondition(f"service {service.name} has no replica {slot}: see `swarmpy service ps {service.name}`")
         return None
     node = view.get(NODES, node_ids[0])
     if node is None or node.state is NodeState.DOWN or node.spec.availability is not Availability.ACTIVE:
@@ -76,4 +98,5 @@ def _free_name(view: StoreView, service_name: str) -> str:
     """Return `db-run1` or the next free name. Names are reused, so that the jobs' volume claims do not pile up."""
     suffixes = (f"-run{number}" for number in itertools.count(1))
     names = (service_name[: MAX_NAME - len(suffix)] + suffix for suffix in suffixes)
-    return next(name for name in names if not view.count(SERVICES, "name", name))
+    taken = {version.name.casefold() for version in view.all(SERVICE_VERSIONS)}  # also while a removed job stops
+    return next(name for name in names if name.casefold() not in taken)

@@ -18,7 +18,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
-from swarmpy.manager.api.command_runs import run_spec
+from swarmpy.manager.api.command_runs import run_spec, waiting_for_exec
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi, without_data
 from swarmpy.manager.api.data_overrides import acknowledge_data, override_member_wait, release_claims
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
@@ -192,6 +192,8 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def RunCommand(self, request: pb.RunCommandRequest, context: Any) -> pb.CreateServiceResponse:
         service = self._services.get(request.ref)
         spec = run_spec(unfiltered(self._store.view()), service, request.slot, request.command)
+        if request.waits_for_exec:
+            spec = waiting_for_exec(spec)
         job, _ = await self._services.create(
             spec, checked_request_id(request), self._services.version(service).pull_auth
         )

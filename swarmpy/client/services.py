@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import AbstractAsyncContextManager, aclosing
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -24,6 +24,7 @@ from swarmpy.rpc.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
+    from swarmpy.client.command_runs import CommandRuns
     from swarmpy.client.log_lines import LogBatch
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.running_tasks import RunningTask
@@ -307,6 +308,7 @@ class Services:
     ) -> int:
         """Run a command in a one-off job with a service's image, secrets, networks and volumes; return its exit code.
 
+        The command gets no input, and its output is read from the task's log; see `run_attached` for the alternative.
         The job is removed when the command has ended, or this call is cancelled.
 
         Args:
@@ -316,15 +318,31 @@ class Services:
         Raises:
             SwarmError: FAILED_PRECONDITION if the command did not start, or its outcome is unknown.
         """
-        from swarmpy.aio.cancellation import run_to_completion
-        from swarmpy.client.command_runs import follow_job
+        return await self._command_runs().run(ref, command, slot, on_output)
 
-        request = pb.RunCommandRequest(request_id=self._call.request_id(), ref=ref, command=command, slot=slot)
-        job_id = (await self._call(self._stub.RunCommand, request)).service.id
-        try:
-            return await follow_job(self._stub, self._call, job_id, on_output)
-        finally:
-            await run_to_completion(self.remove(job_id))
+    def run_attached(
+        self,
+        ref: str,
+        command: Sequence[str],
+        *,
+        slot: int = 0,
+        tty: bool = False,
+        size: tuple[int, int] | None = None,
+        on_wait: Callable[[str], None] = lambda reason: None,
+    ) -> AbstractAsyncContextManager[TaskSession]:
+        """Like `run`, but with a session for the command's input and output, as from `exec`. Use `async with`.
+
+        The image must have `sh` and `sleep`. Leaving the block removes the job.
+
+        Args:
+            on_wait: called with each new reason why the job's task has no node.
+        """
+        return self._command_runs().run_attached(ref, command, slot, tty=tty, size=size, on_wait=on_wait)
+
+    def _command_runs(self) -> CommandRuns:
+        from swarmpy.client.command_runs import CommandRuns
+
+        return CommandRuns(self._stub, self._call, self._node)
 
     async def acknowledge(self, ref: str, *, timeout_s: float | None = None) -> tuple[str, ...]:
         """End the issue about data that the service's tasks have left behind, and describe that data. It is kept.
@@ -408,9 +426,12 @@ class Services:
         )
 
     def _access(self, target: RunningTask) -> TaskAccess:
+        return self._node(target.task.node_id).task_access
+
+    def _node(self, node_id: str) -> NodeClient:
         if self._on_node is None:
             raise precondition("this object cannot reach other nodes: use `client.services`")
-        return self._on_node(target.task.node_id).task_access
+        return self._on_node(node_id)
 
     async def list(
         self, selection: ServiceFilter = EVERY_SERVICE, *, timeout_s: float | None = None

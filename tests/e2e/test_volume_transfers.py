@@ -130,7 +130,7 @@ async def test_a_volume_is_moved_exported_and_imported_intact(tmp_path):
 
 
 async def check_that_a_hidden_change_is_copied(swarm, source, target, volume: str) -> None:
-    """Between two passes, change a file but neither its size nor its modification time."""
+    """Between two passes, change a file but neither its size nor its modification time. Then break a hard link."""
     sender, receiver = (swarm.client.on_node(node.name).volume_data for node in (source, target))
     transfer, path = VolumeTransfer(id="passes"), data_dir(source, volume) / "files" / "program"
     checkpoint = await sender.copy_to(receiver, transfer, volume, 0.0, is_final=False)
@@ -138,7 +138,19 @@ async def check_that_a_hidden_change_is_copied(swarm, source, target, volume: st
     path.write_text("TEXT")
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
     await sender.copy_to(receiver, transfer, volume, checkpoint, is_final=True)
-    assert (data_dir(target, transfer.staging_name(volume)) / "files" / "same").read_text() == "TEXT"
+    staged = data_dir(target, transfer.staging_name(volume)) / "files"
+    assert (staged / "same").read_text() == "TEXT"
+
+    path.unlink()  # a write in place would change both names
+    path.write_text("split")
+    await sender.copy_to(receiver, transfer, volume, checkpoint, is_final=True)
+    assert [(staged / name).read_text() for name in ("program", "same")] == ["split", "TEXT"]
+
+    before, contents = (staged / "program").stat(), bytes(8192) + b"end"
+    for data in (b"x" * 20000, contents):
+        path.write_bytes(data)
+        await sender.copy_to(receiver, transfer, volume, checkpoint, is_final=True)
+    assert ((staged / "program").stat().st_ino, (staged / "program").read_bytes()) == (before.st_ino, contents)
 
 
 async def test_a_node_is_drained_with_its_data_and_the_stack_is_removed_with_it(tmp_path):
@@ -153,9 +165,10 @@ async def test_a_node_is_drained_with_its_data_and_the_stack_is_removed_with_it(
         assert await current_node(swarm) is other
         await stop_and_check_rows(swarm, other, tmp_path)
 
-        script = "head -n 2 /d/rows; sleep 0.5; echo problem >&2; printf last; exit 3"
-        ran = await cli("service", "run", "shop_db", "--", "sh", "-c", script, check=False)
-        assert (ran.status, ran.out.split(), ran.err) == (3, ["1", "2", "last"], "problem\n")
+        script = "head -n 2 /d/rows; echo problem >&2; printf %s $(cat) last; exit 3"
+        for flags, last in (((), "inputlast"), (("--no-attach",), "last")):
+            ran = await cli("service", "run", *flags, "shop_db", "--", "sh", "-c", script, stdin=b"input", check=False)
+            assert (ran.status, ran.out.split(), ran.err) == (3, ["1", "2", last], "problem\n")
         assert [one.service.name for one in await swarm.client.services.list()] == ["shop_db"]
 
         await swarm.client.on_node(other.name).volumes.create("shop_external")

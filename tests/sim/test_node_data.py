@@ -91,6 +91,8 @@ async def test_a_command_runs_on_the_data_of_its_replica(world: World) -> None:
         assert job.spec.task.container.secrets == world.cluster.service(QUORUM).spec.task.container.secrets
     with pytest.raises(SwarmError, match="has no replica 4"):
         await run(world, QUORUM, slot=4)
+    with pytest.raises(SwarmError, match="has no replica 2"):
+        await run(world, DATABASE, slot=2)
 
 
 @scenario
@@ -104,6 +106,16 @@ async def test_a_command_finds_the_data_of_a_stopped_service_and_gets_no_traffic
     assert not (await run(world, WEB, DEPLOYER)).spec.routes
     with pytest.raises(SwarmError, match="needs the deployer role"):
         await run(world, WEB, OPERATOR)
+
+
+@scenario
+async def test_no_reverse_proxy_finds_a_command_by_its_labels(world: World) -> None:
+    old, labels = world.cluster.service(DATABASE), {"traefik.enable": "true", "caddy_0": "a.example", "team": "shop"}
+    task = replace(old.spec.task, container=replace(old.spec.task.container, labels=labels))
+    spec = to_proto(replace(old.spec, labels=old.spec.labels | labels, task=task))
+    await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
+    job = (await run(world, DATABASE)).spec
+    assert (job.labels, job.task.container.labels) == (old.spec.labels | {"team": "shop"}, {"team": "shop"})
 
 
 @scenario

@@ -1165,10 +1165,13 @@ class RunCommandRequest(_message.Message):
     REF_FIELD_NUMBER: _builtins.int
     COMMAND_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_EXEC_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
     slot: _builtins.int
     """the replica whose volumes it mounts; 0: the first"""
+    waits_for_exec: _builtins.bool
+    """the task idles instead, and the caller runs the command in it with TaskAccess.Exec"""
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -1178,10 +1181,11 @@ class RunCommandRequest(_message.Message):
         ref: _builtins.str = ...,
         command: _abc.Iterable[_builtins.str] | None = ...,
         slot: _builtins.int = ...,
+        waits_for_exec: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "ref", b"ref", "request_id", b"request_id", "slot", b"slot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "ref", b"ref", "request_id", b"request_id", "slot", b"slot", "waits_for_exec", b"waits_for_exec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

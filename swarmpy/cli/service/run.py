@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -12,18 +14,20 @@ from swarmpy.cli.session import Session
 from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
-    from swarmpy.client import LogBatch
+    from swarmpy.client import Client, LogBatch
 
 
 @click.command(context_settings={"allow_interspersed_args": False})
+@click.option("--no-attach", is_flag=True, help="Pass no input, and print the task's log. For images without `sh`.")
+@click.option("-i", "-t", is_flag=True, hidden=True, expose_value=False)  # out of habit; both are automatic
 @click.argument("ref", metavar="SERVICE[.SLOT]")
 @click.argument("command", metavar="[--] COMMAND [ARG]...", nargs=-1, type=click.UNPROCESSED)
 @click.pass_obj
-def run(session: Session, ref: str, command: tuple[str, ...]) -> int:
+def run(session: Session, ref: str, command: tuple[str, ...], no_attach: bool) -> int:
     """Run a command in a new task with a service's image, secrets, networks and volumes.
 
-    It runs on the node that has the replica's data, next to the replica if that is running. It gets no traffic and no
-    input. Its output is printed, and its exit code is that of this command. Ctrl-C stops it.
+    It runs on the node that has the replica's data, next to the replica if that is running. It gets no traffic. It gets
+    this command's input, output and terminal, and its exit code is that of this command.
     """
     name, dot, slot = ref.partition(".")
     if dot and not (is_whole_number(slot) and 0 < int(slot) < 2**31):
@@ -31,6 +35,30 @@ def run(session: Session, ref: str, command: tuple[str, ...]) -> int:
     command = command[1:] if command[:1] == ("--",) else command
     if not command:
         raise usage_error(f"no command specified: service run {ref} -- COMMAND")
+    return (_run_from_log if no_attach else _run_attached)(session, name, int(slot or 0), command)
+
+
+def _run_attached(session: Session, name: str, slot: int, command: Sequence[str]) -> int:
+    from swarmpy.cli.container.lifecycle import report_exit
+    from swarmpy.cli.container.terminal import relay_streams, window_size
+
+    tty = os.isatty(0) and os.isatty(1)
+
+    def warn(reason: str) -> None:
+        session.warn(f"Warning: {reason}")
+
+    async def work(client: Client) -> int:
+        size = window_size() if tty else None
+        async with client.services.run_attached(name, command, slot=slot, tty=tty, size=size, on_wait=warn) as attached:
+            try:
+                return report_exit(session, await relay_streams(session, attached, stdin=True, sig_proxy=True))
+            except click.Abort as error:  # its advice is for containers, which keep running
+                raise click.Abort("Interrupted.") from error
+
+    return session.run(work)
+
+
+def _run_from_log(session: Session, name: str, slot: int, command: Sequence[str]) -> int:
     output = LogOutput(session.out, session.err)
 
     def show(batch: LogBatch) -> None:
@@ -41,6 +69,6 @@ def run(session: Session, ref: str, command: tuple[str, ...]) -> int:
             session.warn_once(f"Warning: {warning}")
 
     try:
-        return session.run(lambda client: client.services.run(name, command, slot=int(slot or 0), on_output=show))
+        return session.run(lambda client: client.services.run(name, command, slot=slot, on_output=show))
     finally:
         output.end()
