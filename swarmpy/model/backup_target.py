@@ -19,7 +19,7 @@ _SCHEMES: Final = (S3, "s3+http", REST, "rest+http", SFTP)
 _URL_FORMS: Final = "s3://HOST/BUCKET[/PATH], sftp://USER@HOST/PATH, rest://HOST[/PATH] or an absolute path"
 _URL_CHARACTERS: Final = re.compile(r"[\w.~+=@:/\[\]-]+", re.ASCII)
 _HOST: Final = re.compile(r"[\w:][\w.:-]*", re.ASCII)
-_USER: Final = re.compile(r"\w[\w.-]*", re.ASCII)
+_USER: Final = re.compile(r"\w[\w.@-]*", re.ASCII)
 
 
 class TargetCredentials(Model, frozen=True):
@@ -92,7 +92,7 @@ def target_kind(url: str) -> str:
         raise invalid("the target's URL must not contain credentials: see `swarmpy backup target add --help`")
     if kind == SFTP and not _USER.fullmatch(parts.username or ""):
         raise invalid("the target's URL names no user: use sftp://USER@HOST/PATH")
-    if kind != REST and not parts.path.strip("/"):
+    if (kind != REST and not parts.path.strip("/")) or (kind == S3 and parts.path.startswith("//")):
         raise invalid(f"the target's URL names no {'bucket' if kind == S3 else 'directory'}: use {_URL_FORMS}")
     return kind
 

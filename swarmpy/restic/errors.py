@@ -33,10 +33,14 @@ _FIXES: Final = {
     _NO_BUCKET: "create the bucket, or correct the URL",
     r"host key verification failed": "give the server's current key with --ssh-host-key",
     r"x509:": "give the server's CA with --ca-cert, and use the host name in its certificate",
+    r"region.* is wrong|unexpected scope": "set AWS_DEFAULT_REGION to the bucket's region, or unset it",
+    r"HTTP response to HTTPS": "enable TLS on the server, or use s3+http:// or rest+http://",
+    r"permission denied \(publickey": "give credentials that the server accepts: a private key without a passphrase",
+    r"no such host|could not resolve": "check the URL, which starts with a host name, as in s3://HOST/BUCKET",
     r"access denied|signature|access key|\(40[13]\)|unauthorized|forbidden|permission denied|load key": (
         "check the target's credentials and their permissions"
     ),
-    r"connection (refused|reset|closed)|no such host|could not resolve|timeout|timed out|unreachable|no route": (
+    r"connection (refused|reset|closed)|timeout|timed out|unreachable|no route": (
         "check that the target is running, and that this node can reach it"
     ),
     r"ciphertext verification|invalid data|contains errors|damaged|not found in|too short": (
@@ -86,7 +90,7 @@ class ErrorOutput:
             for cause in reversed(self._causes):
                 if re.search(pattern, cause, re.IGNORECASE):
                     return f"{cause.rstrip('.')}; {fix}"
-        return "; ".join(list(self._causes)[-2:]) or f"restic ended with status {exit_code}"
+        return "; ".join(dict.fromkeys(list(self._causes)[-2:])) or f"restic ended with status {exit_code}"
 
 
 def _message_of(line: str) -> str:

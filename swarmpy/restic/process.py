@@ -46,7 +46,9 @@ def restic_location(url: str) -> str:
     kind = target_kind(url)
     scheme, _, rest = url.partition("://")
     if kind == SFTP:
-        return f"sftp://{rest.replace('/', '//', 1)}"  # the second slash makes the path absolute
+        server, _, path = rest.partition("/")
+        # restic takes a path as relative to the home directory, unless a second slash precedes it.
+        return f"sftp://{server}/{path[2:] if path.startswith('~/') else f'/{path}'}"
     return url if kind == DIRECTORY else f"{kind}:{scheme.partition('+')[2] or 'https'}://{rest}"
 
 

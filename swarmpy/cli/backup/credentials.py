@@ -32,6 +32,7 @@ _HOST_KEY: Final = re.compile(r"^[^#@\n]*?((?:ssh|ecdsa)-[\w.-]+ [A-Za-z0-9+/]+=
 
 
 def read_credentials(url: str, flags: FlagValues, environ: Mapping[str, str]) -> TargetCredentials:
+    """Whitespace around a value is dropped: files from Windows and pasted keys often have some."""
     kind = target_kind(url)
     username, password = (environ.get(name, "") for name in _VARIABLES[kind]) if kind in _VARIABLES else ("", "")
     if kind == S3 and environ.get("AWS_SESSION_TOKEN"):
@@ -40,11 +41,11 @@ def read_credentials(url: str, flags: FlagValues, environ: Mapping[str, str]) ->
     if flags.any("ssh-host-key") and not host_keys:
         raise usage_error("the file of --ssh-host-key has no public key: write it with `ssh-keyscan HOST`")
     return TargetCredentials(
-        username=username,
-        password=password,
-        region=environ.get("AWS_DEFAULT_REGION", "") if kind == S3 else "",
+        username=username.strip(),
+        password=password.strip(),
+        region=environ.get("AWS_DEFAULT_REGION", "").strip() if kind == S3 else "",
         ca_certificate=_read_file(flags, "ca-cert"),
-        ssh_key=_read_file(flags, "ssh-key"),
+        ssh_key=_read_file(flags, "ssh-key").replace("\r\n", "\n"),
         ssh_host_keys=host_keys,
     )
 
