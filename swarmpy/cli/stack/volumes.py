@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarmpy.cli.batch import confirm
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Capability, Node
+from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
 
 if TYPE_CHECKING:
@@ -32,7 +33,11 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     """Remove stacks and then their volumes, and return the exit status: 1 if any volume may be left."""
     from swarmpy.cli.stack.deploy import remove_stacks
 
-    volumes, is_complete = session.run(lambda client: _find(session, client, names))
+    found, is_complete = session.run(lambda client: _find(session, client, names))
+    users = users_in_other_stacks((one.service for one in session.run(lambda client: client.services.list())), names)
+    for volume in (one for one in found if one.name in users):
+        session.warn(f"Warning: volume {volume} will be kept: service {users[volume.name]} mounts it")
+    volumes = [one for one in found if one.name not in users]
     lines = ("These volumes will be deleted, with all their data:", *(f"  - {volume}" for volume in volumes))
     if volumes and asks and not confirm(session, "\n".join(lines)):
         session.echo("Nothing was removed.")
@@ -43,6 +48,16 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
         return [await _remove(session, client, volume) for volume in volumes]
 
     return int(not (all(session.run(remove_all)) and is_complete))
+
+
+def users_in_other_stacks(services: Iterable[Service], stacks: Collection[str]) -> dict[str, str]:
+    """Return the name of a remaining service for each volume that one mounts. Its node knows only of running tasks."""
+    return {
+        mount.source: service.name
+        for service in services
+        if service.stack not in stacks
+        for mount in service.spec.task.container.mounts
+    }
 
 
 async def _find(session: Session, client: Client, stacks: Sequence[str]) -> tuple[list[StackVolume], bool]:
