@@ -170,11 +170,10 @@ def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
     yield from statuses.values()
     for service in view.all(SERVICES):
         for claim in {(one.source, one.node_id): one for one in data_in_use(view, service)}.values():
-            if claim.source not in statuses and not claim.is_void:
-                name = claim.source
-                yield BackupStatus(
-                    id=name, volume=name, service=service.name, stack=service.stack, node=claim.node_name
-                )
+            name, node, status = claim.source, claim.node_name, statuses.get(claim.source)
+            if not claim.is_void and (status is None or (status.schedule and status.node != node)):
+                row_id = name if status is None else f"{name}@{node}"  # another node's volume of the same name
+                yield BackupStatus(id=row_id, volume=name, service=service.name, stack=service.stack, node=node)
 
 
 def _covered_by(view: StoreView, ref: str) -> list[Covered]:

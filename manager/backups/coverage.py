@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from msgspec import structs
 
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy.volume_affinity import expand_source
@@ -11,12 +13,13 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.requests import release_problem
 from swarmpy.model.backup import swarm_status_id
-from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
+from swarmpy.model.schedule import next_run_after
 from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec import Mount, Schedule
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
@@ -39,18 +42,23 @@ class Covered:
     problem: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
 
+    @property
+    def service_name(self) -> str:
+        return "" if self.service is None else self.service.name
+
 
 def coverage(view: StoreView) -> dict[str, Covered]:
-    """Return everything that is to be backed up, by id. Of two services with one volume, the first by name counts."""
-    covered: dict[str, Covered] = {}
+    """Return everything that is to be backed up, by id."""
+    by_volume: dict[str, list[Covered]] = {}
     for service in sorted((one for one in view.all(SERVICES) if one.spec.backup), key=lambda one: one.name):
         for volume in _covered_volumes(view, service):
-            covered.setdefault(volume.id, volume)
+            by_volume.setdefault(volume.id, []).append(volume)
+    covered = {one.id: one for one in _one_for_each_volume(by_volume.values())}
     for target in (one for one in all_targets(view) if not one.is_read_only):
         # The state is kept for as long as any volume's backups, which may need the services of their time.
         keeps = [BackupPolicy().keep_s, *(one.policy.keep_s for one in covered.values() if one.target is target)]
         status_id = swarm_status_id(target.name)
-        covered[status_id] = Covered(status_id, BackupPolicy(keep_s=max(keeps) if all(keeps) else 0.0), target)
+        covered[status_id] = Covered(status_id, BackupPolicy(keep_s=_longest(keeps)), target)
     return covered
 
 
@@ -76,6 +84,35 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
             if expand_source(mount.source, version, task, node) == claim.source:
                 found[claim] = mount
     return found
+
+
+def _one_for_each_volume(candidates: Collection[Sequence[Covered]]) -> Iterator[Covered]:
+    """Choose for each volume among the policies of the services that write to it, so that none of them loses by it.
+
+    A replica's volumes are saved with one policy, so the retention of a shared volume extends to the others.
+    """
+    keeps: dict[str, list[float]] = {}
+    for sharing in candidates:
+        for one in sharing:
+            keeps.setdefault(one.service_name, []).extend(other.policy.keep_s for other in sharing)
+    for sharing in candidates:
+        chosen = min(sharing, key=_rank) if len(sharing) > 1 else sharing[0]
+        if len({one.claim and one.claim.node_id for one in sharing}) > 1:
+            services = " and ".join(one.service_name for one in sharing)
+            fix = "give each its own volume, or keep them on one node"
+            chosen = replace(chosen, problem=f"{services} have different data under this name, on several nodes: {fix}")
+        yield replace(chosen, policy=structs.replace(chosen.policy, keep_s=_longest(keeps[chosen.service_name])))
+
+
+def _rank(covered: Covered) -> tuple[bool, bool, float]:
+    """Lowest first: a policy that works, that saves all files instead of a dump, and that runs most often."""
+    schedule = Schedule(cron=covered.policy.schedule)
+    first_at = next_run_after(schedule, 0.0)
+    return bool(covered.problem), covered.policy.mode is BackupMode.DUMP, next_run_after(schedule, first_at) - first_at
+
+
+def _longest(keeps_s: Collection[float]) -> float:
+    return max(keeps_s) if all(keeps_s) else 0.0  # 0 stands for forever
 
 
 def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:

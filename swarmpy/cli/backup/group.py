@@ -113,6 +113,11 @@ def _report(session: Session, status: BackupStatus, work: BackupWork) -> int:
         return 1
     verb, size = "Backed up" if work is BackupWork.BACKUP else "Verified", units.human_bytes(status.latest.size_bytes)
     session.echo(f"{verb} {status.label}: backup {status.latest.short_id} in {status.target} ({size})")
+    if not status.latest.size_bytes:
+        session.warn(
+            f"Warning: {status.label} is empty: check that {status.service} writes its data there, and not to an "
+            "anonymous volume from its image"
+        )
     if status.retention_error and work is BackupWork.BACKUP:
         session.warn(f"Warning: expired backups were not deleted: {status.retention_error}")
     return 0

@@ -68,5 +68,8 @@ def _check_dumped_service(spec: ServiceSpec) -> Iterator[Problem]:
     if len({mount.source for mount in backed_up_mounts(spec.task)}) > 1:
         fix = "use the mode pause, or make those without data anonymous volumes"
         yield Problem("backup.mode", f"a dump stands for one volume, but the service has several: {fix}")
+    if any("subpath" in mount.options for mount in backed_up_mounts(spec.task)):
+        fix = "give the service a volume of its own, or use the mode pause"
+        yield Problem("backup.mode", f"a dump stands for a whole volume, but the service mounts a subpath: {fix}")
     if spec.autoscaling is not None and spec.autoscaling.idle_after_s:
         yield Problem("backup.mode", "a dump needs a running task, but the service scales to zero: use the mode pause")

@@ -47,6 +47,7 @@ KEY = new_recovery_key(bytes)
         (f"{DUMP} --backup-dump 'save | gzip'", "backup-dump", "has `|`, but runs without a shell"),
         (f"{DUMP} --backup-dump 'save 2>/dev/null'", "backup-dump", "without a shell"),
         (f"{DUMP} --mount src=wal,dst=/wal", "backup-mode", "has several"),
+        (DUMP.replace("dst=/db", "dst=/db,volume-subpath=pg"), "backup-mode", "mounts a subpath"),
         (f"{DUMP} --idle-after 1m -p 80:80", "backup-mode", "scales to zero"),
     ],
 )
