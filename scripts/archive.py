@@ -158,7 +158,7 @@ def _needed_glibc(release: Path) -> str:
 
 
 def try_out(archive: Path, workspace: Path) -> None:
-    """Unpack an archive in an empty directory, import every module, and run a service on a node."""
+    """Unpack an archive in an empty directory, import every module, run a service on a node, and upgrade a node."""
     _run("tar", "-xzf", archive, "-C", workspace)
     (release,) = workspace.iterdir()
     _run("env", "--ignore-environment", release / "python/bin/python3", "-I", "-c", _IMPORT_ALL)
@@ -168,6 +168,7 @@ def try_out(archive: Path, workspace: Path) -> None:
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         sys.exit(f"a node from the archive could not run a service:\n{done.stdout}{done.stderr}")
+    _run(sys.executable, "-m", "scripts.try_upgrade", archive)
 
 
 def _project() -> dict[str, Any]:
