@@ -88,8 +88,25 @@ async def curl(rig, path, *options):
     address = f"{HOST}:{rig.https_port}"
     connection = ("-sk", "--noproxy", "*", "--resolve", f"{address}:{LOCALHOST}")
     process = await asyncio.create_subprocess_exec("curl", *connection, *options, f"https://{address}{path}", stdout=-1)
-    output, _ = await process.communicate()
+    try:
+        output, _ = await process.communicate()
+    except asyncio.CancelledError:
+        process.kill()
+        await process.wait()
+        raise
     return process.returncode, output
+
+
+async def wait_until_served_with_tls(rig):
+    """Endpoints count as applied after a few seconds even if HAProxy is still starting, as on a busy machine."""
+
+    async def is_served():
+        try:
+            return (await rig.get(HOST, tls=TLS)).status == 200
+        except OSError:
+            return False
+
+    await until(is_served, what="the route is served again")
 
 
 @contextlib.asynccontextmanager
@@ -444,8 +461,10 @@ async def test_a_request_ends_when_its_client_leaves(rig, app, protocol):
     await rig.set_routes(SECURE, certificates=[CERTIFICATE])
     await rig.set_backends(backend("one", app.port, analyzed_version=2))
     await rig.controller.take_version_counts()
-    await curl(rig, "/hold", protocol, "--max-time", "0.3")
-    await app.holding.wait()
+    async with asyncio.TaskGroup() as group:
+        client = group.create_task(curl(rig, "/hold", protocol))
+        await app.holding.wait()
+        client.cancel()
     await until(is_idle, what="the request has ended", deadline_s=5)
     assert not any(row.errors for row in await rig.controller.take_version_counts())
 
@@ -554,8 +573,8 @@ async def test_a_port_that_was_taken_while_the_node_was_stopped_leaves_the_other
     with socket.create_server((LOCALHOST, rig.http_port)):
         await rig.restart_controller()
         await rig.set_tasks(one=app.port)
+        await wait_until_served_with_tls(rig)
         assert "address already in use" in rig.controller.status[1][0]
-        assert (await rig.get(HOST, tls=TLS)).status == 200
 
 
 async def test_a_canary_gets_its_weight_until_promotion_even_under_a_new_worker(rig, app):
@@ -620,14 +639,7 @@ async def test_routes_return_from_disk_without_a_manager_and_go_with_the_last_ro
     await rig.set_routes(SECURE, certificates=[CERTIFICATE])
     await rig.kill_haproxy()
     await rig.restart_controller()
-
-    async def is_served():
-        try:
-            return (await rig.get(HOST, tls=TLS)).status == 200
-        except OSError:
-            return False
-
-    await until(is_served, what="the route is served again")
+    await wait_until_served_with_tls(rig)
     assert "\nUid:\t0\t" not in await asyncio.to_thread(Path(f"/proc/{rig.haproxy.pid}/status").read_text)
     await rig.set_tasks(one=app.port)
     await rig.set_routes()

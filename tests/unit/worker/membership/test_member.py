@@ -31,12 +31,18 @@ class FakeMachine:
     haproxy_problem = ""
 
 
+class FakeRebooter:
+    async def capabilities(self) -> tuple[str, ...]:
+        return ()
+
+
 @dataclass
 class FakeTaskRuntime:
     """Has tasks, none of which it ever stops: its runner does not run."""
 
     parts: WorkerParts
     machine: FakeMachine = field(default_factory=FakeMachine)
+    rebooter: FakeRebooter = field(default_factory=FakeRebooter)
     networks: None = None
     api: None = None
     kernel_tables: tuple[()] = ()
