@@ -7,6 +7,8 @@ into the transfer's staging volume and is then stopped. From there on, a dump is
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
@@ -20,6 +22,7 @@ from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import (
     NO_RESOURCES,
     EndpointSpec,
+    Healthcheck,
     Mount,
     NetworkAttachment,
     Placement,
@@ -29,6 +32,9 @@ from swarmpy.model.spec import (
 from swarmpy.model.states import EndpointMode, MountType, RestartCondition, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_transfer import VolumeTransfer
+
+_ENDLESS_RETRIES: Final = 10**6
+"""A database may fail its health check while it initializes or loads, which must not end the task."""
 
 
 def loader_name(service_name: str, transfer: VolumeTransfer) -> str:
@@ -46,9 +52,10 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
         return replace(mount, read_only=True) if mount.source and mount.type is not MountType.TMPFS else mount
 
     container = spec.task.container
+    check = replace(container.healthcheck or Healthcheck(), retries=_ENDLESS_RETRIES)
     task = replace(
         spec.task,
-        container=replace(container, mounts=tuple(map(isolated, container.mounts)), readiness=None),
+        container=replace(container, mounts=tuple(map(isolated, container.mounts)), healthcheck=check, readiness=None),
         reservations=NO_RESOURCES,  # the service's own task may still hold them
         restart=RestartPolicy(condition=RestartCondition.NONE),
         placement=Placement(constraints=(f"node.id=={transfer.node_id}",), volume_affinity=VolumeAffinity.NONE),

@@ -135,7 +135,12 @@ NEWER_COMMANDS: Final = {
         f"secret create a {__file__}",
     ),
     7: ("service create --detach --no-resolve-image --name a --volume-affinity require alpine", "service release b"),
-    8: ("service proceed b", "service acknowledge b"),
+    8: (
+        "service proceed b",
+        "service acknowledge b",
+        "service create --detach --no-resolve-image --name a --mount src=a,dst=/a --backup-keep 1d alpine",
+        "backup target add main /nonexistent",
+    ),
 }
 """Commands by the feature level that they need."""
 

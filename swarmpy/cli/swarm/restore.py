@@ -16,6 +16,7 @@ from swarmpy.cli.swarm.snapshot import RESTORE_FLAGS, print_recovery_notes
 from swarmpy.errors import precondition
 from swarmpy.model.backup import LostData
 from swarmpy.model.backup_target import TargetAccess, check_credentials
+from swarmpy.model.states import NodeState
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -67,6 +68,9 @@ def restore(session: Session, /, url: str, **values: Any) -> int:
     errors = session.run(lambda client: VolumeRecovery(session, client, lost, at).run())
     for message in errors:
         session.warn(f"Error: {message}")
+    nodes = () if errors else session.run(lambda client: client.nodes.list())
+    if down := [one.id for one in nodes if one.state is NodeState.DOWN]:
+        session.echo(f"\nTo remove the nodes that are down: swarmpy node rm {' '.join(down)}")  # names may be ambiguous
     return 1 if errors else 0
 
 
