@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.policy.command_jobs import command_job
 from swarmpy.manager.policy.volume_affinity import affinity_with
-from swarmpy.manager.policy.volume_users import active_transfer, mounted_volumes
+from swarmpy.manager.policy.volume_users import active_transfer, mounted_volumes, require_stopped
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import constraints
@@ -88,7 +88,9 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     if node is None or node.state is NodeState.DOWN or node.spec.availability is not Availability.ACTIVE:
         name = node_ids[0] if node is None else node.name
         raise precondition(f"node {name}, which has the data of {service.name}, takes no tasks: see `swarmpy node ls`")
-    for volume in mounted_volumes(version, replica, node):
+    volumes = mounted_volumes(version, replica, node)
+    require_stopped(view, volumes, node.id)
+    for volume in volumes:
         if transfer := active_transfer(view, volume):
             raise precondition(f"the {transfer.kind} of volume {volume} has not ended: see `swarmpy volume transfers`")
     return node

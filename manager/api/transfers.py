@@ -12,7 +12,7 @@ from swarmpy.errors import invalid, not_found, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
-from swarmpy.manager.policy.volume_users import active_transfer, data_nodes
+from swarmpy.manager.policy.volume_users import active_transfer, data_nodes, require_stopped
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
@@ -38,7 +38,10 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
         return response
 
     async def LocateVolume(self, request: pb.LocateVolumeRequest, context: Any) -> pb.LocateVolumeResponse:
-        return pb.LocateVolumeResponse(node_id=_only_data_node(self._store.view(), request.name, "--node"))
+        view = self._store.view()
+        node_id = _only_data_node(view, request.name, "--node")
+        require_stopped(view, (request.name,), node_id)
+        return pb.LocateVolumeResponse(node_id=node_id)
 
     async def MoveVolume(self, request: pb.MoveVolumeRequest, context: Any) -> pb.TransferResponse:
         def build(view: StoreView) -> VolumeTransfer:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
+from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.volume_affinity import expand_source, implied_claims, is_orphaned
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
@@ -12,7 +13,7 @@ from swarmpy.model.hook import owner_name
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType, VolumeAffinity
+from swarmpy.model.states import MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.model.volume_transfer import VolumeTransfer
@@ -51,6 +52,18 @@ def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUs
                 node = view.get(NODES, task.node_id) or Node(id=task.node_id)
                 if not mounted_volumes(version, task, node).keys().isdisjoint(volumes):
                     yield VolumeUser(task, version)
+
+
+def require_stopped(view: StoreView, volumes: Collection[str], node_id: str) -> None:
+    """Raise UNAVAILABLE, which clients retry, while a replica that was scaled away may still write to the volumes.
+
+    `service scale` does not wait for that, and its user then expects the files to be at rest.
+    """
+    node = view.get(NODES, node_id)
+    for user in volume_users(view, volumes) if node is not None and node.state is not NodeState.DOWN else ():
+        task = user.task
+        if task.node_id == node_id and task.desired_state is TaskState.REMOVE and task.occupies_node:
+            raise SwarmError(Code.UNAVAILABLE, f"{user.name} is still stopping: try again when it has stopped")
 
 
 def claims_on(view: StoreView, volumes: Collection[str]) -> list[VolumeClaim]:

@@ -13,6 +13,7 @@ import grpc.aio
 from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.client.call import Caller
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.volume_transfer import VolumeTransfer
@@ -57,7 +58,10 @@ class VolumeData:
             await _write(receiving, first)
             await race(_relay(receiving, sending), _relay_forever(sending, receiving))
         except grpc.RpcError as error:
-            raise to_error(error) from error
+            cause = to_error(error)
+            if cause.code is Code.INTERNAL:  # the call ended during a write, which loses its status
+                cause = SwarmError(Code.UNAVAILABLE, "a node ended the copy: check its connection and its free space")
+            raise cause from error
         finally:
             sending.cancel()
             receiving.cancel()

@@ -99,7 +99,14 @@ async def test_a_command_runs_on_the_data_of_its_replica(world: World) -> None:
 async def test_a_command_finds_the_data_of_a_stopped_service_and_gets_no_traffic(world: World) -> None:
     old = world.cluster.service(DATABASE)
     spec = to_proto(replace(old.spec, mode=ServiceMode(replicas=0)))
+    world.cluster.workers[world.home].disconnect(loses_power=False)  # it cannot report that the task has stopped
     await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
+    await world.cluster.wait(0.5)
+    with pytest.raises(SwarmError, match="is still stopping"):
+        await run(world, DATABASE)
+    with pytest.raises(SwarmError, match="is still stopping"):
+        await world.cluster.call_transfers(ADMIN, "LocateVolume", name=DATA)
+    world.cluster.workers[world.home].is_reachable = True
     await world.cluster.wait(5)
     job = await run(world, DATABASE)
     assert [task.node_id for task in world.cluster.store.view().find(TASKS, "service_id", job.id)] == [world.home]

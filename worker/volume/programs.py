@@ -168,4 +168,6 @@ def _failure(action: str, errors: str, status: int | None) -> SwarmError:
     if "No space left on device" in errors or "Disk quota exceeded" in errors:
         return SwarmError(Code.RESOURCE_EXHAUSTED, f"cannot {action}: the disk is full; free some space")
     cause = errors.strip().partition("\n")[0] or f"the program ended with status {status}"
+    if cause.endswith(("file changed as we read it", "File removed before we read it")):
+        cause += ": stop the services that write to it, or use a backup"
     return precondition(f"cannot {action}: {cause}")

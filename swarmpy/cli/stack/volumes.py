@@ -65,9 +65,9 @@ async def _find(session: Session, client: Client, stacks: Sequence[str]) -> tupl
     found: list[StackVolume] = []
     is_complete = True
     for node in sorted(await client.nodes.list(), key=lambda node: node.name):
-        if Capability.CONTAINER not in node.description.capabilities:
-            continue
         problem = f"node {node.name} is down" if node.state is NodeState.DOWN else ""
+        if not problem and Capability.CONTAINER not in node.description.capabilities:
+            continue
         try:
             for stack in () if problem else stacks:
                 volumes = await client.on_node(node.id).volumes.list_of_stack(stack)
