@@ -118,7 +118,7 @@ async def _follow(session: Session, client: Client, found: Upgrade) -> Upgrade:
             continue
         seen_at_s, is_reachable = time.monotonic(), True
         steps = {node.node_id: node.step for node in found.nodes}
-        for node in latest.nodes:
+        for node in sorted(latest.nodes, key=lambda node: node.attempt):  # in the order in which they switched
             if steps.get(node.node_id) is not node.step:
                 session.echo(f"{node.name}: {node.step}")
         for node in latest.waiting:
