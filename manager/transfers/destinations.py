@@ -7,12 +7,12 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
 from swarmpy.model.node import Node
-from swarmpy.model.service import ServiceVersion
+from swarmpy.model.service import ServiceVersion, version_id
 from swarmpy.model.verdict import NodeVerdict
 from swarmpy.model.volume_transfer import VolumeTransfer
 
@@ -50,8 +50,10 @@ class Destinations:
     def _scheduling_problem(self, view: StoreView, transfer: VolumeTransfer) -> str:
         """Return why the scheduler would not assign a replica to the node; empty if it would. Jobs finish first."""
         users = affected_users(view, transfer)
-        versions = {version.id: version for task, version in users if task.is_wanted and not task.iteration}
-        for version in versions.values():
+        service_ids = sorted({task.service_id for task, _ in users if task.is_wanted and not task.iteration})
+        services = filter(None, (view.get(SERVICES, one) for one in service_ids))
+        # Not the tasks' versions: a task keeps running if an update has changed only its placement.
+        for version in filter(None, (view.get(SERVICE_VERSIONS, version_id(s.id, s.spec_version)) for s in services)):
             for verdict in self._explain(version):
                 if verdict.node_id == transfer.node_id and verdict.obstacles:
                     return f"{version.name} cannot run there ({verdict.obstacles[0]})"

@@ -19,7 +19,7 @@ from swarmpy.model.backup import BackupState, BackupStatus, BackupWork, LostData
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.backup_target import TargetAccess, TargetCredentials
 from swarmpy.model.issues import Condition
-from swarmpy.model.spec import Mount, ServiceMode
+from swarmpy.model.spec import Mount, Placement, ServiceMode
 from swarmpy.model.states import MountType
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, pack, to_proto
@@ -342,6 +342,19 @@ async def test_the_volumes_of_a_replica_are_restored_together_from_one_run(world
     await world.restore(DATA, WAL.source, node=world.other, at=world.target.points[DATA][-1].created_at)
     await world.assert_runs_on_the_backup(world.other)
     await world.assert_runs_on_the_backup(world.other, WAL.source)
+
+
+@scenario
+async def test_a_restore_can_use_a_node_once_the_constraint_against_it_is_removed(world):
+    await world.back_up()
+    await world.update(placement=Placement(constraints=(f"node.id=={world.home}",)))
+    await world.cluster.call(ADMIN, "RestartService", ref=DATABASE)
+    await world.cluster.wait(15)
+    with pytest.raises(SwarmError, match="cannot run there"):
+        await world.restore(node=world.other)
+    await world.update(placement=Placement())
+    await world.restore(node=world.other)
+    await world.assert_runs_on_the_backup(world.other)
 
 
 @scenario
