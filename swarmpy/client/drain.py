@@ -38,7 +38,9 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
     """Implement `Client.drain`."""
     node = await client.nodes.get(ref)
     here = TaskFilter(node_ids=(node.id,))
-    displaced = {task.place_key: task.service_id for task in await client.tasks.list(here) if task.is_wanted}
+    wanted = [task for task in await client.tasks.list(here) if task.is_wanted]
+    displaced = {task.place_key: task.service_id for task in wanted}
+    were_ready = {task.place_key for task in wanted if task.is_endpoint}
     await client.nodes.update(node, replace(node.spec, availability=Availability.DRAIN))
     previous: tuple[str, tuple[str, ...]] = ("", ())
     since_s = clock.monotonic()
@@ -49,7 +51,8 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
         services = {one.service.id: one.service for one in await client.services.list()}
         moved = await client.tasks.list(TaskFilter(service_ids=tuple(set(displaced.values())))) if displaced else []
         successors = [task for task in moved if task.place_key in displaced and _must_become_ready(task, services)]
-        waiting = next(_waits(node, await client.tasks.list(here), successors, services), "")
+        awaited = [task for task in successors if task.place_key in were_ready]  # the others may never be ready
+        waiting = next(_waits(node, await client.tasks.list(here), awaited, services), "")
         pending = tuple(f"{_name(one, services)}: {one.pending_reason}" for one in successors if _has_no_node(one))
         if (waiting, pending) != previous:
             if waiting not in ("", previous[0]):
@@ -57,6 +60,9 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
             previous, since_s = (waiting, pending), clock.monotonic()
         unchanged_s = clock.monotonic() - since_s
         if not waiting and (not pending or unchanged_s >= UNSCHEDULABLE_AFTER_S):
+            for task in (one for one in successors if not one.is_endpoint and not _has_no_node(one)):
+                if task.place_key not in were_ready:
+                    on_wait(f"does not wait for {_name(task, services)}, which was not ready before")
             return sorted(pending)
         if unchanged_s >= STALL_TIMEOUT_S:
             raise SwarmError(Code.DEADLINE_EXCEEDED, f"node {node.name} is set to drain, but that still {waiting}")

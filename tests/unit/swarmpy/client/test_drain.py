@@ -72,3 +72,9 @@ async def test_a_node_that_is_down_is_not_waited_for() -> None:
 async def test_a_drain_that_makes_no_progress_fails() -> None:
     with pytest.raises(SwarmError, match=r"set to drain, but that still waits for db\.1 to be ready"):
         await Cluster([OLD], [STOPPED, STARTING]).drain()
+
+
+async def test_a_replica_that_was_not_ready_before_is_named_and_not_waited_for() -> None:
+    cluster = Cluster([replace(OLD, ready=False)], [STOPPED, STARTING])
+    assert await cluster.drain() == []
+    assert cluster.messages == ["waits for db.1 to leave", "does not wait for db.1, which was not ready before"]
