@@ -93,7 +93,9 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
             points.append(await self._calls.list_points(repository_access(unseal_access(view, target), volume)))
             point = next((one for one in points[-1] if chosen and one.run and one.run == chosen[0].run), None)
             label = f"volume {volume} in {target.name}"
-            chosen.append(point or select_point(points[-1], label, at=request.at, ref=request.backup))
+            chosen.append(
+                point or select_point(points[-1], label, at=request.at, ref=request.backup, now=self._clock.now())
+            )
         return [
             RestoredBackup(volume=volume, target_id=target.id, point=point)
             for volume, target, point in zip(volumes, targets, saved_together(chosen, points), strict=True)

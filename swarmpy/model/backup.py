@@ -1,11 +1,15 @@
 """Backups: the points in time that can be restored, and the stored status of each volume's backups."""
 
 import enum
+import math
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from typing import Final
 
 from swarmpy.errors import not_found
 from swarmpy.model.base import Model
+
+_MAX_CLOCK_LEAD_S: Final = 86400.0
 
 
 class BackupPoint(Model, frozen=True):
@@ -32,16 +36,19 @@ class BackupPoint(Model, frozen=True):
         return self.id[:8]
 
 
-def select_point(points: Sequence[BackupPoint], label: str, *, at: float = 0.0, ref: str = "") -> BackupPoint:
+def select_point(
+    points: Sequence[BackupPoint], label: str, *, at: float = 0.0, ref: str = "", now: float = math.inf
+) -> BackupPoint:
     """Return the last of the backups of `label`, which are given oldest first. Raises NOT_FOUND.
 
     Args:
         at: skip those that began after the second of this Unix time, if it is not 0.
         ref: skip those whose id does not start with this.
+        now: if there are others, skip those that a wrong clock has dated well after this Unix time.
     """
     matching = [one for one in points if one.id.startswith(ref) and (not at or int(one.created_at) <= at)]
     if matching:
-        return matching[-1]
+        return ([one for one in matching if one.created_at <= now + _MAX_CLOCK_LEAD_S] or matching)[-1]
     if not points:
         raise not_found(f"there is no backup of {label}: see `swarmpy backup ls`")
     if ref:

@@ -92,7 +92,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
         await context.send_initial_metadata(())
         async with self._open(request.repository) as repository:
-            point = select_point(await repository.points(), "the swarm's state", at=request.at)
+            point = select_point(await repository.points(), "the swarm's state", at=request.at, now=self._clock.now())
             async with repository.read_stream(point) as state:
                 while chunk := await state.read(CHUNK_BYTES):
                     await context.write(pb.StateChunk(data=chunk))

@@ -36,7 +36,7 @@ def parse_time_flag(flag: str, text: str, now: float) -> float:
     if _NUMBER.fullmatch(text):
         return float(text)
     try:
-        return now - units.parse_duration_s(text)
+        return now - units.parse_lifetime_s(text)
     except (SwarmError, ValueError):
         pass
     try:

@@ -136,6 +136,12 @@ def test_a_malformed_recovery_key_is_not_quoted():
     assert KEY[:-1] not in caught.value.message
 
 
+def test_a_backup_from_a_clock_that_was_far_ahead_is_not_the_latest():
+    points = [BackupPoint(id="aa", created_at=100.0), BackupPoint(id="bb", created_at=1e6)]
+    assert select_point(points, "db", now=50.0).id == "aa"
+    assert select_point(points, "db", now=50.0, ref="b").id == select_point(points[1:], "db", now=50.0).id == "bb"
+
+
 def test_select_point():
     points = [BackupPoint(id="aa", created_at=100.7), BackupPoint(id="bb", created_at=200.0)]
     assert select_point(points, "db").id == "bb"

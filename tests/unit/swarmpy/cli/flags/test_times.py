@@ -28,3 +28,7 @@ def test_parse_absolute_and_relative_times(text: str, at: float, monkeypatch: py
     finally:
         monkeypatch.undo()
         time.tzset()
+
+
+def test_a_relative_time_may_be_in_days() -> None:
+    assert parse_time_flag("at", "2d", 200_000.0) == 200_000.0 - 2 * 86400
