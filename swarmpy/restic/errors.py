@@ -43,6 +43,8 @@ _FIXES: Final = {
     r"connection (refused|reset|closed)|timeout|timed out|unreachable|no route": (
         "check that the target is running, and that this node can reach it"
     ),
+    # restic sometimes exits before it has passed on the message of ssh.
+    r"unable to start the sftp session": "check that the target is running, its credentials, and --ssh-host-key",
     r"ciphertext verification|invalid data|contains errors|damaged|not found in|too short": (
         "the repository is damaged: see the manual's section on repairing a repository"
     ),

@@ -54,6 +54,7 @@ def output_of(*lines):
         ("Stat: http: server gave HTTP response to HTTPS client", "s3+http://"),
         ("Stat: dial tcp: lookup my-bucket: no such host", "s3://HOST/BUCKET"),
         ("me@host: Permission denied (publickey).", "without a passphrase"),
+        ("unable to start the sftp session, error: unexpected EOF", "is running, its credentials, and --ssh-host-key"),
     ],
 )
 def test_a_wrong_setting_is_named(cause, fix):
