@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from swarmpy.api.v1 import transfers_pb2 as pb
@@ -12,14 +12,23 @@ from swarmpy.errors import invalid, not_found, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
-from swarmpy.manager.policy.volume_users import active_transfer, data_nodes, require_stopped
+from swarmpy.manager.policy.volume_users import (
+    active_transfer,
+    current_claims,
+    data_nodes,
+    mounted_volumes,
+    require_stopped,
+)
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
 from swarmpy.manager.transfers.destinations import Destinations
+from swarmpy.model.node import Node
+from swarmpy.model.service import version_id
+from swarmpy.model.task import Task
 from swarmpy.model.volume import check_volume_name
 from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.rpc.convert import fill
@@ -91,7 +100,9 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
             view = self._store.view()
             transfer = requests.check(view, build(view))
             users = affected_users(view, transfer)
-            return _response(transfer, sorted({user.name for user in users if user.task.is_wanted}))
+            response = _response(transfer, sorted({user.name for user in users if user.task.is_wanted}))
+            response.labels.update(_mount_labels(view, request.name))
+            return response
         now_s, request_id = self._clock.now(), checked_request_id(request)
         return _response(
             await self._store.update(lambda tx: requests.create(tx, build(tx), now_s), request_id=request_id)
@@ -105,6 +116,18 @@ def _only_data_node(view: StoreView, volume: str, flag: str) -> str:
     if len(nodes) > 1:
         raise precondition(f"{_several_copies(view, volume, nodes)}: choose one with {flag}")
     return nodes[0]
+
+
+def _mount_labels(view: StoreView, volume: str) -> Mapping[str, str]:
+    """Return the labels of a service's mount of a volume. Without them, a new copy would not belong to its stack."""
+    for claim in current_claims(view, (volume,)):
+        for service in view.find(SERVICES, "name", claim.service):
+            version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+            assert version is not None, "each service has its version"
+            replica = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=claim.slot)
+            if mount := mounted_volumes(version, replica, Node(id=claim.node_id)).get(volume):
+                return mount.labels
+    return {}
 
 
 def _several_copies(view: StoreView, volume: str, node_ids: Sequence[str]) -> str:

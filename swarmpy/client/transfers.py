@@ -78,9 +78,9 @@ class Transfers:
         """
         from swarmpy.archive.compression import decompress_stream
 
-        planned = (await self.plan_import(name, node=node)).transfer
-        target = self._on_node(planned.node_id)
-        await target.volume_data.import_(planned.id, name, decompress_stream(archive, "the archive"))
+        plan = await self.plan_import(name, node=node)
+        planned, target = plan.transfer, self._on_node(plan.transfer.node_id)
+        await target.volume_data.import_(planned.id, name, plan.labels, decompress_stream(archive, "the archive"))
         request = pb.ImportVolumeRequest(
             request_id=self._call.request_id(), name=name, node=planned.node_id, transfer_id=planned.id
         )
@@ -113,4 +113,5 @@ class Transfers:
 
 
 def _plan(response: pb.TransferResponse) -> TransferPlan:
-    return TransferPlan(transfer=from_proto(response.transfer, VolumeTransfer), replicas=tuple(response.replicas))
+    transfer = from_proto(response.transfer, VolumeTransfer)
+    return TransferPlan(transfer=transfer, replicas=tuple(response.replicas), labels=dict(response.labels))

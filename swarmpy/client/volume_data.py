@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc
@@ -76,9 +76,11 @@ class VolumeData:
     def export(self, name: str) -> AsyncGenerator[bytes]:
         return self._call.stream(lambda: self._stub.Export(pb.ExportVolumeRequest(name=name)), lambda one: one.data)
 
-    async def import_(self, transfer_id: str, name: str, archive: AsyncIterator[bytes]) -> None:
+    async def import_(
+        self, transfer_id: str, name: str, labels: Mapping[str, str], archive: AsyncIterator[bytes]
+    ) -> None:
         async def requests() -> AsyncIterator[pb.VolumeChunk]:
-            yield pb.VolumeChunk(name=name, transfer_id=transfer_id)
+            yield pb.VolumeChunk(name=name, transfer_id=transfer_id, labels=labels)
             async for chunk in archive:
                 for start in range(0, len(chunk), _CHUNK_BYTES):
                     yield pb.VolumeChunk(data=chunk[start : start + _CHUNK_BYTES])

@@ -106,10 +106,14 @@ class VolumeTransfer(Model, frozen=True):
 
 
 class TransferPlan(Model, frozen=True):
-    """A transfer that has not been stored, and the replicas that it would stop, such as `db.1`."""
+    """A transfer that has not been stored, and the replicas that it would stop, such as `db.1`.
+
+    `labels` are those with which a service would create the volume.
+    """
 
     transfer: VolumeTransfer
     replicas: tuple[str, ...] = ()
+    labels: dict[str, str] = {}
 
 
 def staging_name(volume: str, transfer_id: str) -> str:

@@ -171,11 +171,14 @@ async def test_a_node_is_drained_with_its_data_and_the_stack_is_removed_with_it(
             assert (ran.status, ran.out.split(), ran.err) == (3, ["1", "2", last], "problem\n")
         assert [one.service.name for one in await swarm.client.services.list()] == ["shop_db"]
 
+        await cli("node", "update", "--availability", "active", home.name)
+        await cli("volume", "export", VOLUME, "-o", str(archive := tmp_path / "rows.tar"))
+        await cli("volume", "import", VOLUME, "--node", home.name, str(archive))  # a new copy, of the same stack
         await swarm.client.on_node(other.name).volumes.create("shop_external")
         kept = await cli("stack", "rm", "--volumes", "shop", stdin=b"n\n", check=False)
         assert f"{VOLUME} on node {other.name}" in kept.out and await swarm.client.services.list()
         await cli("stack", "rm", "--volumes", "--yes", "shop")
-        assert await volume_names(swarm, other) == ["shop_external"]
+        assert (await volume_names(swarm, home), await volume_names(swarm, other)) == ([], ["shop_external"])
 
 
 async def test_a_move_survives_killed_processes(tmp_path):

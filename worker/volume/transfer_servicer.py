@@ -69,7 +69,8 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
 
     async def Import(self, requests: AsyncIterator[pb.VolumeChunk], context: Any) -> pb.VolumeDataResponse:
         first = await anext(requests, pb.VolumeChunk())
-        await self._transfers.import_(_checked_id(first.transfer_id), first.name, _data(first.data, requests))
+        archive = _data(first.data, requests)
+        await self._transfers.import_(_checked_id(first.transfer_id), first.name, archive, dict(first.labels))
         return pb.VolumeDataResponse()
 
 

@@ -118,13 +118,15 @@ class VolumeTransfers:
         await self._get_plain(name)
         await run_program(f"export volume {name}", programs.TAR_PACK, self._store.data_dir(name), sink=sink)
 
-    async def import_(self, transfer_id: str, name: str, archive: AsyncIterator[bytes]) -> None:
-        """Unpack a tar archive into a new staging volume, with the labels of the volume that it is to replace."""
+    async def import_(
+        self, transfer_id: str, name: str, archive: AsyncIterator[bytes], labels: Mapping[str, str] | None = None
+    ) -> None:
+        """Unpack a tar archive into a new staging volume. It gets `labels` only if it is to replace no volume."""
         existing, staged = await self._find_plain(name), staging_name(name, transfer_id)
         if await asyncio.to_thread(self._store.find, staged) is not None:
             raise precondition(f"volume {staged} exists already: run the command again")  # tar would follow its links
         try:
-            async with self.open_staging(transfer_id, name, existing.labels if existing else {}) as staging:
+            async with self.open_staging(transfer_id, name, existing.labels if existing else labels or {}) as staging:
                 if existing is not None:  # the archive may have no entry for its root
                     await asyncio.to_thread(copy_metadata, self._store.data_dir(staged), self._store.data_dir(name))
                 await staging.unpack(archive)
