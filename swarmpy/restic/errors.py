@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections import deque
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
@@ -26,6 +25,7 @@ _VANISHED: Final = re.compile(r"no such file or directory|not a directory|change
 _NOISE: Final = re.compile(r"\s*(Is there a repository at.*|^Fatal:|^subprocess ssh:)", re.DOTALL)
 _NO_SPACE: Final = r"no space left|quota|insufficient storage|storage backend has reached"
 _NO_BUCKET: Final = r"bucket does not exist"
+_MISSING_PACK: Final = r"<data/\w+>.*(does not exist|no such file)"
 _FATAL: Final = re.compile(f"{_NO_SPACE}|{_NO_BUCKET}|^unable to remove", re.IGNORECASE)
 _FIXES: Final = {
     rf"restic-temp-pack.*({_NO_SPACE})": "free some space on the node, which needs it for temporary files",
@@ -45,7 +45,7 @@ _FIXES: Final = {
     ),
     # restic sometimes exits before it has passed on the message of ssh.
     r"unable to start the sftp session": "check that the target is running, its credentials, and --ssh-host-key",
-    r"ciphertext verification|invalid data|contains errors|damaged|not found in|too short": (
+    r"ciphertext verification|invalid data|contains errors|damaged|not found in|too short|" + _MISSING_PACK: (
         "the repository is damaged: see the manual's section on repairing a repository"
     ),
 }
@@ -64,7 +64,7 @@ class ErrorOutput:
         self.retries = 0
         self.is_fatal = False
         self._has_vanished = self._has_other_errors = False
-        self._causes: deque[str] = deque(maxlen=_MAX_CAUSES)
+        self._causes: list[str] = []
 
     def add(self, line: str) -> None:
         retry = _RETRY.search(line)
@@ -77,6 +77,8 @@ class ErrorOutput:
                 self._has_other_errors |= is_about_file
                 self.is_fatal |= bool(_FATAL.search(cause) or (retry and _MINUTES.match(retry["delay"])))
             self._causes.append(cause[:_MAX_CAUSE_LENGTH])
+            if len(self._causes) > _MAX_CAUSES:  # the first ones are kept, since the others often follow from them
+                del self._causes[_MAX_CAUSES // 2]
 
     def has_succeeded(self, exit_code: int) -> bool:
         """A backup has also succeeded if it lacks only files that were deleted or replaced while it ran."""
@@ -92,7 +94,7 @@ class ErrorOutput:
             for cause in reversed(self._causes):
                 if re.search(pattern, cause, re.IGNORECASE):
                     return f"{cause.rstrip('.')}; {fix}"
-        return "; ".join(dict.fromkeys(list(self._causes)[-2:])) or f"restic ended with status {exit_code}"
+        return "; ".join(dict.fromkeys(self._causes[-2:])) or f"restic ended with status {exit_code}"
 
 
 def _message_of(line: str) -> str:

@@ -95,6 +95,7 @@ def with_hanging_restic(directory: Path) -> str:
 async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
     async with OverlaySwarm(1) as swarm:
         node, key = swarm.manager, await deploy(swarm, tmp_path)
+        await run(node, "token", "create", "--role=viewer", "--stack=shop", "starts-the-audit-log")
         add_special_files(data_dir(node, "shop_a"))
         expected, table = describe(data_dir(node, "shop_a")), data_dir(node, "shop_db") / "table"
 
@@ -125,6 +126,8 @@ async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
             "shop_files",
         ]
         assert "backup: completed" in (await run(node, "events", "--since", "1", "--until", "0s")).out
+        audit = (await run(node, "audit")).out
+        assert re.search(r"Backups\.RunBackups .*shop_db.*Restores\.RestoreVolumes .*copy_b", audit, re.DOTALL)
 
 
 async def test_a_pause_ends_when_it_is_too_long_or_the_worker_dies(tmp_path, monkeypatch):

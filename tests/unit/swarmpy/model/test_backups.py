@@ -232,3 +232,11 @@ def test_a_backup_may_lack_only_files_that_have_vanished(causes, has_succeeded):
     for cause in causes:
         output.add(f'{{"message_type":"error","error":{{"message":"{cause}"}}}}')
     assert (output.has_succeeded(3), output.has_succeeded(1), output.is_fatal) == (has_succeeded, False, False)
+
+
+def test_a_missing_pack_is_reported_instead_of_the_errors_that_follow_from_it():
+    output = ErrorOutput()
+    output.add("Load(<data/c026e139e9>, 245, 1568) failed: The specified key does not exist.")
+    for number in range(100):
+        output.add(f"lchown /restore/{number}: no such file or directory")
+    assert "does not exist; the repository is damaged" in output.to_error("/mnt/a", 1).message
