@@ -53,6 +53,9 @@ class BackupCalls(Protocol):
     async def list_volumes(self, node_id: str) -> dict[str, float]:
         """Return when each of a node's plain local volumes was created."""
 
+    async def is_empty(self, node_id: str, volume: str) -> bool:
+        """Return whether no file in a volume has any data."""
+
 
 class ResticCalls:
     """The `BackupCalls` of a real manager.
@@ -131,6 +134,10 @@ class ResticCalls:
     async def list_volumes(self, node_id: str) -> dict[str, float]:
         async with self._connect(node_id) as node:
             return {one.name: one.created_at for one in await node.volumes.list() if not (one.driver or one.options)}
+
+    async def is_empty(self, node_id: str, volume: str) -> bool:
+        async with self._connect(node_id) as node:
+            return not any(one.size_bytes for one in await node.volumes.list(sizes=True) if one.name == volume)
 
     def _open(self, access: RepositoryAccess) -> AbstractAsyncContextManager[Repository]:
         return open_repository(access, self._state_dir, self._node_name())

@@ -92,6 +92,11 @@ class BackupSource:
             await self._stop_loaders(transfer)
         loader.loader_task(self._store.view(), loader_id)  # a database that has crashed may have lost the last rows
         await self._stop_loaders(transfer)
+        if await self._calls.is_empty(transfer.node_id, transfer.staging_name(volume)):
+            raise precondition(
+                f"the restore command succeeded, but nothing was written to volume {volume}: mount it at exactly the "
+                "path where the image keeps its data"
+            )
 
     def _create_loader(
         self, transfer: VolumeTransfer, backup: RestoredBackup, loader_id: str, tx: Transaction

@@ -275,6 +275,16 @@ async def test_a_failed_restore_stops_nothing_and_leaves_nothing(world, policy, 
 
 
 @scenario
+async def test_a_dump_that_does_not_reach_the_volume_replaces_nothing(world):
+    await world.back_up(DUMP)
+    tasks = world.cluster.serving(DATABASE)
+    world.target.contents[world.target.points[DATA][-1].id] = []
+    await world.restore()
+    assert "nothing was written to volume" in (await world.ended()).error
+    assert world.cluster.serving(DATABASE) == tasks and world.copies() == [(world.home, DATA)]
+
+
+@scenario
 async def test_a_restore_whose_node_is_lost_removes_its_loader(world):
     await world.back_up(DUMP)
     world.target.duration_s = 600

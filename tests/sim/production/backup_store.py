@@ -84,6 +84,9 @@ class BackupStore:
     async def list_volumes(self, node_id: str) -> dict[str, float]:
         return dict.fromkeys(self._workers[node_id].volumes, -1.0)
 
+    async def is_empty(self, node_id: str, volume: str) -> bool:
+        return not self._disks.contents[node_id, volume]
+
     def _save(self, volume: str, data: Sequence[int], at: float, *, is_stream: bool, run: str) -> SavedBackup:
         point = BackupPoint(id=f"{next(self._numbers):08}", created_at=at, is_stream=is_stream, run=run)
         self.points[volume].append(point)
