@@ -284,6 +284,8 @@ async def test_calls_on_objects(team):
                 error = await team.call(token, method, fields(target))
                 if outcome(error) != expected:
                     wrong[name, role, stack] = expected, error
+                if error is None and name == "RunCommand":
+                    await team.remove(f"{stack}_idle-run1")
                 if error is None and name.startswith(("Remove", "Update", "Rollback")):
                     target = await team.target(stack)
     assert (wrong, tried) == ({}, set(calls))
