@@ -23,6 +23,7 @@ EXEMPT = {
     ("swarmpy/stack/files/yaml_errors.py", "_FREE_TEXT"): "sees at most 500 characters of one line",
     ("swarmpy/stack/files/yaml_errors.py", r"':\\s.*:(\\s|$)'"): "sees at most 500 characters of one line",
     ("swarmpy/stack/files/yaml_errors.py", "pattern"): "constants, matched against a message of PyYAML",
+    ("swarmpy/restic/errors.py", "pattern"): "constants, matched against at most 300 characters",
     ("swarmpy/spec_diff/compose_keys.py", "_STEP"): "sees at most 1024 characters",
     ("worker/executor/container/start_errors.py", "pattern"): "constants, each of which starts with a literal",
     (

@@ -172,8 +172,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def GetRebootImpact(self, request: pb.GetRebootImpactRequest, context: Any) -> pb.GetNodeImpactResponse:
         return pb.GetNodeImpactResponse(warnings=self._reboots.check(request.refs, force=request.force))
 
-    async def GetDrainImpact(self, request: pb.GetDrainImpactRequest, context: Any) -> pb.DrainImpact:
-        return cast(pb.DrainImpact, to_proto(self._nodes.drain_impact(request.ref, moves_volumes=request.move_volumes)))
+    async def GetDrainImpact(self, request: pb.GetDrainImpactRequest, context: Any) -> types.DrainImpact:
+        impact = self._nodes.drain_impact(request.ref, moves_volumes=request.move_volumes)
+        return cast(types.DrainImpact, to_proto(impact))
 
     async def RebootNodes(self, request: pb.RebootNodesRequest, context: Any) -> pb.RebootNodesResponse:
         await self._reboots.start(request.refs, checked_request_id(request), request.unlock_key, force=request.force)

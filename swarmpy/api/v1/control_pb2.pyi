@@ -780,30 +780,6 @@ class GetDrainImpactRequest(_message.Message):
 Global___GetDrainImpactRequest: _TypeAlias = GetDrainImpactRequest  # noqa: Y015
 
 @_typing.final
-class DrainImpact(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    WARNINGS_FIELD_NUMBER: _builtins.int
-    VOLUMES_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
-    @_builtins.property
-    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
-    def __init__(
-        self,
-        *,
-        warnings: _abc.Iterable[_builtins.str] | None = ...,
-        volumes: _abc.Iterable[_builtins.str] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes", "warnings", b"warnings"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___DrainImpact: _TypeAlias = DrainImpact  # noqa: Y015
-
-@_typing.final
 class GetRebootImpactRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from swarmpy.api.v1 import control_pb2 as swarmpy_dot_api_dot_v1_dot_control__pb2
+from swarmpy.api.v1 import types_pb2 as swarmpy_dot_api_dot_v1_dot_types__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
 GRPC_VERSION = grpc.__version__
@@ -107,7 +108,7 @@ class ControlStub:
         self.GetDrainImpact = channel.unary_unary(
                 '/swarmpy.api.v1.Control/GetDrainImpact',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetDrainImpactRequest.SerializeToString,
-                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.DrainImpact.FromString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_types__pb2.DrainImpact.FromString,
                 _registered_method=True)
         self.RebootNodes = channel.unary_unary(
                 '/swarmpy.api.v1.Control/RebootNodes',
@@ -754,7 +755,7 @@ def add_ControlServicer_to_server(servicer, server):
             'GetDrainImpact': grpc.unary_unary_rpc_method_handler(
                     servicer.GetDrainImpact,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetDrainImpactRequest.FromString,
-                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.DrainImpact.SerializeToString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_types__pb2.DrainImpact.SerializeToString,
             ),
             'RebootNodes': grpc.unary_unary_rpc_method_handler(
                     servicer.RebootNodes,
@@ -1366,7 +1367,7 @@ class Control:
             target,
             '/swarmpy.api.v1.Control/GetDrainImpact',
             swarmpy_dot_api_dot_v1_dot_control__pb2.GetDrainImpactRequest.SerializeToString,
-            swarmpy_dot_api_dot_v1_dot_control__pb2.DrainImpact.FromString,
+            swarmpy_dot_api_dot_v1_dot_types__pb2.DrainImpact.FromString,
             options,
             channel_credentials,
             insecure,

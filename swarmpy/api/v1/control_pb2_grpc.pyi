@@ -10,6 +10,7 @@ A retried call returns the same result as the first attempt. Unary calls require
 from collections import abc as _abc
 from grpc import aio as _aio
 from swarmpy.api.v1 import control_pb2 as _control_pb2
+from swarmpy.api.v1 import types_pb2 as _types_pb2
 import abc as _abc_1
 import grpc as _grpc
 import sys
@@ -52,7 +53,7 @@ class ControlStub:
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     GetRebootImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]
     """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
-    GetDrainImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetDrainImpactRequest, _control_pb2.DrainImpact]
+    GetDrainImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetDrainImpactRequest, _types_pb2.DrainImpact]
     RebootNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RebootNodesRequest, _control_pb2.RebootNodesResponse]
     """Queues nodes for a reboot. The leader drains and reboots one at a time."""
     CancelReboots: _grpc.UnaryUnaryMultiCallable[_control_pb2.CancelRebootsRequest, _control_pb2.CancelRebootsResponse]
@@ -136,7 +137,7 @@ class ControlAsyncStub(ControlStub):
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     GetRebootImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]  # type: ignore[assignment]
     """Returns what reboots of nodes would interrupt, or the error with which RebootNodes would refuse them."""
-    GetDrainImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetDrainImpactRequest, _control_pb2.DrainImpact]  # type: ignore[assignment]
+    GetDrainImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetDrainImpactRequest, _types_pb2.DrainImpact]  # type: ignore[assignment]
     RebootNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.RebootNodesRequest, _control_pb2.RebootNodesResponse]  # type: ignore[assignment]
     """Queues nodes for a reboot. The leader drains and reboots one at a time."""
     CancelReboots: _aio.UnaryUnaryMultiCallable[_control_pb2.CancelRebootsRequest, _control_pb2.CancelRebootsResponse]  # type: ignore[assignment]
@@ -307,7 +308,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _control_pb2.GetDrainImpactRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_control_pb2.DrainImpact, _abc.Awaitable[_control_pb2.DrainImpact]]: ...
+    ) -> _typing.Union[_types_pb2.DrainImpact, _abc.Awaitable[_types_pb2.DrainImpact]]: ...
 
     @_abc_1.abstractmethod
     def RebootNodes(

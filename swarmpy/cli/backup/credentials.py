@@ -28,7 +28,10 @@ _VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     REST: ("RESTIC_REST_USERNAME", "RESTIC_REST_PASSWORD"),
 }
 """restic's own variables, so that the same environment also works for a restore without swarmpy."""
-_HOST_KEY: Final = re.compile(r"^[^#@\n]*?((?:ssh|ecdsa)-[\w.-]+ [A-Za-z0-9+/]+=*)(?:\s|$)", re.MULTILINE | re.ASCII)
+_HOST_KEY: Final = re.compile(
+    r"^(?:[^#@\s]+ )??((?:ssh|ecdsa)-[\w.-]+ [A-Za-z0-9+/]+=*)(?:\s|$)", re.MULTILINE | re.ASCII
+)
+"""A line of a public key file or of known_hosts, other than a comment or a marker such as `@revoked`."""
 
 
 def read_credentials(url: str, flags: FlagValues, environ: Mapping[str, str]) -> TargetCredentials:
