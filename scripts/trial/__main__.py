@@ -31,6 +31,7 @@ PACKAGES: Final = {
     "runc": "runc",
 }
 """The Debian package of each program that the trial needs."""
+CONDA_PACKAGES: Final = {"minio": "minio-server", "restic": "restic"}
 
 
 def main() -> int:
@@ -40,6 +41,8 @@ def main() -> int:
         sys.exit("the trial needs root, for containers and network namespaces")
     if missing := [package for program, package in PACKAGES.items() if not shutil.which(program)]:
         sys.exit(f"the trial needs more programs: apt-get install {' '.join(missing)}")
+    if missing := [package for program, package in CONDA_PACKAGES.items() if not shutil.which(program)]:
+        sys.exit(f"the trial needs more programs on PATH, from conda-forge: {' '.join(missing)}")
     if OUTPUT.exists():
         shutil.rmtree(OUTPUT)
     OUTPUT.mkdir(parents=True)
@@ -76,7 +79,8 @@ def _parse_args() -> Sequence[Event]:
     parser = argparse.ArgumentParser(
         prog="python -m scripts.trial",
         description="Run examples/production on three hosts, under load, through releases and failures.",
-        epilog=f"events:\n{listing}\n\nIt needs root, and: apt-get install {' '.join(PACKAGES.values())}",
+        epilog=f"events:\n{listing}\n\nIt needs root, {' and '.join(CONDA_PACKAGES.values())} from conda-forge, and: "
+        f"apt-get install {' '.join(PACKAGES.values())}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("events", nargs="*", metavar="EVENT", help="the events to run, in this order (default: all)")

@@ -85,6 +85,11 @@ def longest_hang(operations: Iterable[Operation], down: Period) -> Hang:
     return max(hangs, key=lambda hang: hang.duration_s, default=Hang("", 0.0))
 
 
+def outside(operations: Iterable[Operation], periods: Collection[Period]) -> list[Operation]:
+    """Return the operations that were not in flight during any of the periods."""
+    return [each for each in operations if all(period.overlap_s(each) < 0 for period in periods)]
+
+
 def lost_writes(operations: Iterable[Operation], stored: Mapping[str, Collection[str]], read_at_s: float) -> set[str]:
     """Return the keys that were acknowledged before `read_at_s`, but are not among their client's stored keys."""
     return {

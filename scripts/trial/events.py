@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
+import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
@@ -19,7 +21,7 @@ from scripts.trial.accounting import Period
 from scripts.trial.production import RECOVERY_TIMEOUT_S, Production, TrialError
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import Node as NodeRow
-from swarmpy.model.states import NodeRole, NodeState, TaskState
+from swarmpy.model.states import NodeState, TaskState
 
 FAULT_S: Final = 20.0
 """How long a disk stays full, a member stays away, or a lost node stays lost once it is marked down."""
@@ -183,49 +185,65 @@ async def cold_start(production: Production) -> None:
 
 
 async def snapshot_restore(production: Production) -> None:
-    """Rebuild the swarm from a snapshot on the same hosts, as docs/databases.md describes."""
+    """Rebuild the swarm from a snapshot on the same hosts, which must be recognized by their volumes."""
     hosts, first = production.hosts, production.control_host
-    others = [node for node in hosts.nodes if node is not first]
     snapshot = str(hosts.root / "swarm.snap")
     old_ids = [row.id for row in await first.client.nodes.list()]
-    slots: dict[Node, list[tuple[str, int]]] = {node: [] for node in hosts.nodes}
-    for service in ("shop_db", "shop_redis", *_MEMBERS):
-        for task in await production.ready_tasks(service):
-            slots[await production.host_of(task)].append((service, task.slot))
     await production.cli("swarm", "snapshot", "save", snapshot)
-    await asyncio.gather(*(production.cli("swarm", "leave", "--force", on=node) for node in hosts.nodes))
+    for node in hosts.nodes:  # one at a time: a manager that becomes the last one while it leaves is refused
+        await production.cli("swarm", "leave", "--force", on=node)
     await production.cli("swarm", "snapshot", "restore", snapshot)
     token = (await production.cli("swarm", "join-token", "--quiet", "manager", quiet=True)).out.strip()
-    for node in others:
-        await production.cli("swarm", "join", "--token", token, f"{first.address}:2377", on=node, quiet=True)
+    await _join_others(production, token)
+    if "restore from its backup" in (await production.cli("swarm", "restore", "--volumes", "--yes")).out:
+        raise TrialError("a host was not recognized by its volumes")
+    await production.cli("backup", "target", "update", "--writable", "main")
+    await production.cli("node", "rm", *old_ids)
 
-    async def all_are_back() -> bool:
-        rows = [row for row in await first.client.nodes.list() if row.id not in old_ids]
-        return sum(row.state is NodeState.READY and row.role is NodeRole.MANAGER for row in rows) == len(hosts.nodes)
 
-    await until(all_are_back, what="all hosts have rejoined")
-    await production.cli("node", "rm", "--force", *old_ids)
-    # The hosts have new ids, and a released slot may start on any of them. Leave it no choice.
+async def backup(production: Production) -> None:
+    """Back up all volumes and the swarm's state, and make a trial restore of each."""
+    await production.cli("backup", "run")
+    await production.cli("backup", "verify")
+
+
+async def disaster(production: Production) -> None:
+    """Make a backup, destroy all three hosts, and rebuild everything on empty ones with four commands."""
+    hosts = production.hosts
+    old_ids = [row.id for row in await production.control_host.client.nodes.list()]
+    backup_s = time.time()
+    await production.cli("backup", "run")
+    await hosts.destroy(*hosts.nodes)
+    production.after_backups.append(Period(backup_s, time.time()))
+    await hosts.power_on(*hosts.nodes)
+    await production.import_images()
+
+    restored = await production.open_bucket("swarm", "restore")
+    (token,) = re.findall(r"--token (\S+) .*# as a manager", restored.out)
+    await _join_others(production, token)
     for node in hosts.nodes:
-        await production.cli("node", "update", "--availability=pause", node.name)
-    for node in hosts.nodes:
-        await production.cli("node", "update", "--availability=active", node.name)
-        for service, slot in slots[node]:
-            await _release_to(production, service, slot, node)
-        await production.cli("node", "update", "--availability=pause", node.name)
-    for node in hosts.nodes:
-        await production.cli("node", "update", "--availability=active", node.name)
+        if volumes := await node.client.volumes.list():
+            raise TrialError(f"a task has started on {node.name} with the empty volume {volumes[0].name}")
+    await production.cli("swarm", "restore", "--volumes", "--yes")
+    await production.wait_until_serving()
+
+    await production.cli("node", "rm", *old_ids)
+    await _reinitialize_replicas(production)
 
 
-async def _release_to(production: Production, service: str, slot: int, host: Node) -> None:
-    client = production.control_host.client
-    place = ((await client.services.get(service)).service.id, slot, (await client.nodes.get(host.name)).id)
+async def _reinitialize_replicas(production: Production) -> None:
+    """Copy Patroni's primary to its replicas. One whose backup is newer than the primary's cannot follow it."""
+    patronictl = ("patronictl", "-c", "/patroni.yml")
+    for member in json.loads(await production.exec("pg_patroni", *patronictl, "list", "--format=json")):
+        if member["Role"] != "Leader":
+            await production.exec("pg_patroni", *patronictl, "reinit", "--force", "--wait", "pg", member["Member"])
 
-    async def is_assigned() -> bool:
-        return any((task.service_id, task.slot, task.node_id) == place for task in await client.tasks.list())
 
-    await production.cli("service", "release", f"{service}.{slot}")
-    await until(is_assigned, what=f"{service}.{slot} is assigned to {host.name}")
+async def _join_others(production: Production, token: str) -> None:
+    first = production.control_host
+    for node in production.hosts.nodes:
+        if node is not first:
+            await production.cli("swarm", "join", "--token", token, f"{first.address}:2377", on=node)
 
 
 async def nightly_job(production: Production) -> None:
@@ -261,5 +279,7 @@ EVENTS: Final = (
     Event("full-disk", full_disk, primary_on=_data_host),
     Event("cold-start", cold_start),
     Event("snapshot-restore", snapshot_restore),
+    Event("backup", backup, keeps_serving=True),
     Event("nightly-job", nightly_job, keeps_serving=True),
+    Event("disaster", disaster),  # last, since the database may move to another host
 )

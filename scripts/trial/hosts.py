@@ -16,6 +16,8 @@ from swarmpy.worker.volume.mount_syscalls import mount, unmount
 _DISK_SIZE: Final = "2g"
 _VISITORS: Final = 100
 """The number, on the hosts' network, of the machine from which the web load comes."""
+_STORAGE: Final = 101
+"""The number of the machine that stores the backups."""
 # Each boot has its own mount namespace, so the host's mounts disappear with its processes, and its own boot id.
 _BOOT: Final = """
 mount --bind "$TRIAL_ROOT/$SWARMPY_HOSTNAME.boot-id" /proc/sys/kernel/random/boot_id
@@ -37,11 +39,12 @@ class Hosts(Cluster):
         self.root.chmod(0o711)
         self._environ = {**os.environ, "TRIAL_ROOT": str(self.root)}
         self.visitors = self._namespaces.locate(_VISITORS)
+        self.storage = self._namespaces.locate(_STORAGE)
 
     def new_node(self, *, name: str = "") -> Node:
         node = super().new_node(name=name)
         node.state_dir.mkdir()
-        mount("tmpfs", str(node.state_dir), "tmpfs", 0, f"size={_DISK_SIZE},mode=755")
+        _mount_empty_disk(node)
         self._new_boot_id(node)
         return node
 
@@ -53,8 +56,7 @@ class Hosts(Cluster):
     def discard(self) -> None:
         self.stop()
         for node in self.nodes:
-            if problem := unmount(str(node.state_dir)):
-                raise RuntimeError(problem)
+            _unmount_disk(node)
         super().discard()
 
     def unplug(self, node: Node) -> None:
@@ -81,6 +83,13 @@ class Hosts(Cluster):
         for node in nodes:
             await node.ready()
 
+    async def destroy(self, *nodes: Node) -> None:
+        """Cut the power of hosts, and replace their disks with empty ones."""
+        await self.power_off(*nodes)
+        for node in nodes:
+            _unmount_disk(node)
+            _mount_empty_disk(node)
+
     @contextlib.contextmanager
     def full_disk(self, node: Node) -> Iterator[None]:
         """Take all free space on a host's disk."""
@@ -99,6 +108,15 @@ class Hosts(Cluster):
 
     def _number(self, node: Node) -> int:
         return self.nodes.index(node) + 1
+
+
+def _mount_empty_disk(node: Node) -> None:
+    mount("tmpfs", str(node.state_dir), "tmpfs", 0, f"size={_DISK_SIZE},mode=755")
+
+
+def _unmount_disk(node: Node) -> None:
+    if problem := unmount(str(node.state_dir)):
+        raise RuntimeError(problem)
 
 
 def _fill(descriptor: int) -> None:

@@ -14,13 +14,15 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from scripts.cluster import ROOT, Node
+from scripts.cluster import ROOT, Node, until
 from scripts.cluster.command_line import Output
 from scripts.trial import accounting, images
+from scripts.trial.accounting import Period
 from scripts.trial.hosts import Hosts
 from scripts.trial.load import records
 from scripts.trial.load.web import upload_content
 from swarmpy.errors import SwarmError
+from swarmpy.model.backup_target import TargetAccess
 from swarmpy.model.states import NodeState, UpdateState
 from swarmpy.model.task import Task
 
@@ -42,9 +44,11 @@ class Production:
     commands and the clients inside the swarm, so no event takes it away alone; `spare_host` is the third.
     """
 
-    def __init__(self, hosts: Hosts, output: Path) -> None:
+    def __init__(self, hosts: Hosts, bucket: TargetAccess, output: Path) -> None:
         """`output` receives the clients' records, a transcript of the commands, and the logs."""
-        self.hosts = hosts
+        self.hosts, self.bucket = hosts, bucket
+        self.after_backups: list[Period] = []
+        """The periods from a backup to its restore, whose writes may be lost."""
         self.data_host, self.control_host, self.spare_host = hosts.nodes
         self.release = images.FIRST_RELEASE
         self._output = output
@@ -119,10 +123,8 @@ class Production:
 
     async def deploy(self) -> None:
         """Follow the README of the examples."""
-        archive = self.hosts.root / "images.tar"
-        await asyncio.to_thread(images.write_archive, archive)
-        await asyncio.gather(*(self.cli("image", "import", str(archive), on=node) for node in self.hosts.nodes))
-        archive.unlink()
+        await self.import_images()
+        await self.open_bucket("backup", "target", "add", "--recovery-key-file=-", "main")
         for directory in (self._uploads, self._records):
             directory.mkdir()
             directory.chmod(0o777)
@@ -138,6 +140,19 @@ class Production:
         self.control_host, self.spare_host = (node for node in self.hosts.nodes if node is not self.data_host)
         await self.wait_until_healthy(with_load=False)
         await self.patroni_sql("CREATE TABLE ledger (key text PRIMARY KEY)")
+
+    async def import_images(self) -> None:
+        """Give every host the images. The trial has no registry."""
+        archive = self.hosts.root / "images.tar"
+        await asyncio.to_thread(images.write_archive, archive)
+        await asyncio.gather(*(self.cli("image", "import", str(archive), on=node) for node in self.hosts.nodes))
+        archive.unlink()
+
+    async def open_bucket(self, *args: str) -> Output:
+        """Run a command that takes the backup target's URL, credentials and recovery key."""
+        login = self.bucket.credentials
+        environ = {"AWS_ACCESS_KEY_ID": login.username, "AWS_SECRET_ACCESS_KEY": login.password}
+        return await self.cli(*args, self.bucket.url, stdin=self.bucket.recovery_key, environ=environ)
 
     async def deploy_postgres_ha(self, etcd_cluster_state: str) -> None:
         await self._deploy_stack("postgres-ha", "pg", {"ETCD_CLUSTER_STATE": etcd_cluster_state})
@@ -220,6 +235,15 @@ class Production:
             "order": set(await self.shop_sql("SELECT reference FROM shop_order")),
             "patroni": set(await self.patroni_sql("SELECT key FROM ledger")),
         }
+
+    async def wait_until_serving(self) -> None:
+        """Wait until all clients have been succeeding for a few seconds, whatever else is still wrong."""
+
+        async def is_serving() -> bool:
+            await asyncio.sleep(1.0)
+            return not accounting.unsteady_clients(self.operations(), time.time() - _STEADY_S)
+
+        await until(is_serving, what="all clients succeed", deadline_s=RECOVERY_TIMEOUT_S)
 
     async def wait_until_healthy(self, *, with_load: bool = True) -> None:
         """Wait until everything runs, and all clients have been succeeding for a few seconds."""

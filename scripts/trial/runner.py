@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -14,6 +15,7 @@ from scripts.trial.events import Event
 from scripts.trial.hosts import Hosts
 from scripts.trial.production import Production, TrialError
 from swarmpy.errors import SwarmError
+from tests.support.backup_servers import s3_server
 
 _FAILURES: Final = (TrialError, SwarmError, TimeoutError)
 _SWITCHOVER_ATTEMPTS: Final = 4
@@ -22,8 +24,9 @@ _WRITERS: Final = ("order", "upload", "patroni")
 
 async def run_trial(events: Sequence[Event], output: Path, results: list[Result]) -> None:
     """Append each event's result to `results`. Stop after an event from which the production does not recover."""
-    async with Hosts() as hosts:
-        production = Production(hosts, output)
+    async with Hosts() as hosts, contextlib.AsyncExitStack() as cleanup:
+        (storage := hosts.root / "storage").mkdir()
+        production = Production(hosts, cleanup.enter_context(s3_server(storage, hosts.storage)), output)
         try:
             print("Deploying the stacks.", flush=True)
             await production.deploy()
@@ -50,7 +53,8 @@ async def _run_events(production: Production, events: Sequence[Event]) -> AsyncI
             await production.wait_until_healthy()
             read_at_s = time.time()
             stored = await production.stored_keys()
-            lost = accounting.lost_writes(production.operations(), stored, read_at_s) - missed
+            durable = accounting.outside(production.operations(), production.after_backups)
+            lost = accounting.lost_writes(durable, stored, read_at_s) - missed
         except _FAILURES as error:
             errors.append(str(error))
         period, operations = Period(start_s, time.time()), production.operations()

@@ -38,6 +38,8 @@ services:
       start_period: 5m
       start_interval: 2s
     deploy: *members
+    x-swarmpy:
+      backup: {schedule: "0 2 * * *"}
 
   patroni:
     image: production-base:12
@@ -59,6 +61,7 @@ services:
       start_period: 5m
     deploy: *members
     x-swarmpy:
+      backup: {schedule: "0 2 * * *"}
       # Not /primary: the replicas would never be ready.
       readiness:
         test: [HTTP, ":8008/readiness"]

@@ -74,6 +74,11 @@ services:
       start_interval: 1s
     x-swarmpy:
       volume_affinity: require
+      backup:
+        schedule: "0 2 * * *"
+        # pg_dump leaves out the roles, whose passwords change.
+        dump: bash -o pipefail -c 'pg_dumpall --roles-only | grep "^ALTER ROLE shop_" && pg_dump shop'
+        restore: psql --quiet -v ON_ERROR_STOP=1 shop
 
   redis:
     <<: *base
@@ -88,6 +93,7 @@ services:
         constraints: [service==db]
     x-swarmpy:
       volume_affinity: require
+      backup: {schedule: "0 2 * * *"}
 
 volumes:
   db:
