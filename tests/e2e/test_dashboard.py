@@ -74,7 +74,7 @@ def command_line(arguments):
 async def confirm(page, button, arguments):
     """Open an action's dialog, check its command, and submit it."""
     await page.get_by_role("button", name=button).click()
-    await expect(page.locator("dialog[open] code")).to_have_text(command_line(arguments))
+    await expect(page.locator("dialog[open] code").last).to_have_text(command_line(arguments))
     await page.locator("dialog[open] [type=submit]").click()
     await expect(page.locator("dialog[open]")).to_have_count(0)
 
