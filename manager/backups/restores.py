@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.manager.backups.coverage import coverage
+from swarmpy.manager.backups.coverage import Covered, coverage
 from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.policy.volume_users import current_claims, data_nodes
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
@@ -30,7 +30,8 @@ def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBa
     if len(backups) > 1 and any(backup.point.is_stream for backup in backups):
         raise precondition("a dump is restored on its own: run the command for one volume at a time")
     volumes = tuple(new_name or backup.volume for backup in backups)
-    old_nodes = sorted({node_id for volume in volumes for node_id in _backed_up_nodes(view, volume)})
+    covered = coverage(view)
+    old_nodes = sorted({node_id for one in volumes for node_id in _backed_up_nodes(view, one, covered.get(one))})
     if len(old_nodes) > 1:
         names = ", ".join(sorted(requests.node_name(view, node_id) for node_id in old_nodes))
         raise precondition(f"the data is on several nodes ({names}): restore the volumes of one replica at a time")
@@ -45,7 +46,8 @@ def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBa
 
 def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
     """Return the node that has the volumes which were backed up; empty if there is none, or it is lost."""
-    nodes = _backed_up_nodes(view, transfer.backups[0].volume)
+    volume = transfer.backups[0].volume
+    nodes = _backed_up_nodes(view, volume, coverage(view).get(volume))
     return nodes[0] if nodes and not is_lost(view.get(NODES, nodes[0])) else ""
 
 
@@ -89,9 +91,9 @@ def adopt(tx: Transaction, found: Sequence[LostData]) -> None:
                         tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
 
 
-def _backed_up_nodes(view: StoreView, volume: str) -> list[str]:
+def _backed_up_nodes(view: StoreView, volume: str, covered: Covered | None) -> list[str]:
     """Return the nodes with a volume's data, except where a service without backups has its own under that name."""
-    nodes, covered = data_nodes(view, volume), coverage(view).get(volume)
+    nodes = data_nodes(view, volume)
     if covered is None or covered.claim is None or covered.problem or covered.claim.node_id not in nodes:
         return nodes
     return [covered.claim.node_id]
