@@ -13,12 +13,12 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.backups import loader
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.targets import unseal_access
+from swarmpy.manager.policy.volume_users import is_away
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.backup_target import RepositoryAccess
-from swarmpy.model.states import NodeState
 from swarmpy.model.volume_transfer import VolumeTransfer, staging_labels
 from swarmpy.reasons import Reason
 from swarmpy.security.recovery_key import repository_access
@@ -129,7 +129,6 @@ class BackupSource:
 
         await self._store.update_each(sorted(ids), remove)
         while any(task.occupies_node for one in ids for task in self._store.view().find(TASKS, "service_id", one)):
-            node = self._store.view().get(NODES, transfer.node_id)
-            if node is None or node.state is NodeState.DOWN:
+            if is_away(self._store.view(), transfer.node_id):
                 raise SwarmError(Code.UNAVAILABLE, f"node {transfer.node_name} is down: restore to another node")
             await self._clock.sleep(POLL_INTERVAL_S)

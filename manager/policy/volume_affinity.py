@@ -34,7 +34,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
-from swarmpy.model.mounts import is_per_slot, local_mounts, requires_its_node
+from swarmpy.model.mounts import is_per_slot, is_per_task, local_mounts, requires_its_node
 from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.service import ServiceVersion
@@ -47,9 +47,6 @@ from swarmpy.template import TemplateStepBudget
 
 _MAX_TEMPLATE_STEPS: Final = 1000
 """Step limit for expanding a template in a mount's source, which happens several times per task."""
-
-_PER_TASK_PLACEHOLDERS: Final = (".Task.ID", ".Task.Name")
-"""Placeholders that give each task a new volume, which no successor can use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,11 +233,7 @@ def _slot_tasks(view: StoreView, own_id: str, service: str, slot: int) -> Iterat
 
 def mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
     """Return the local mounts that a task would have on a node, by their source with placeholders filled in."""
-    mounts = (
-        mount
-        for mount in local_mounts(version.task)
-        if not any(name in mount.source for name in _PER_TASK_PLACEHOLDERS)
-    )
+    mounts = (mount for mount in local_mounts(version.task) if not is_per_task(mount))
     return {source: mount for mount in mounts if (source := expand_source(mount.source, version, task, node))}
 
 

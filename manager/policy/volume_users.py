@@ -54,13 +54,19 @@ def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUs
                     yield VolumeUser(task, version)
 
 
+def is_away(view: StoreView, node_id: str) -> bool:
+    node = view.get(NODES, node_id)
+    return node is None or node.state is NodeState.DOWN
+
+
 def require_stopped(view: StoreView, volumes: Collection[str], node_id: str) -> None:
     """Raise UNAVAILABLE, which clients retry, while a replica that was scaled away may still write to the volumes.
 
     `service scale` does not wait for that, and its user then expects the files to be at rest.
     """
-    node = view.get(NODES, node_id)
-    for user in volume_users(view, volumes) if node is not None and node.state is not NodeState.DOWN else ():
+    if is_away(view, node_id):
+        return
+    for user in volume_users(view, volumes):
         task = user.task
         if task.node_id == node_id and task.desired_state is TaskState.REMOVE and task.occupies_node:
             raise SwarmError(Code.UNAVAILABLE, f"{user.name} is still stopping: try again when it has stopped")

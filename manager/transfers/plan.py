@@ -24,12 +24,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.volume_affinity import has_affinity
-from swarmpy.manager.policy.volume_users import VolumeUser, volume_users
+from swarmpy.manager.policy.volume_users import VolumeUser, is_away, volume_users
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import claims
-from swarmpy.manager.transfers.requests import is_away, obstacle
+from swarmpy.manager.transfers.requests import obstacle
 from swarmpy.model.members import has_members, member_names, missing_members
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import sanitize_text

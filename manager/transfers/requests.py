@@ -16,6 +16,7 @@ from swarmpy.manager.policy.volume_users import (
     claims_on,
     current_claims,
     data_nodes,
+    is_away,
     mounted_volumes,
 )
 from swarmpy.manager.store.limits import MAX_CHANGES
@@ -93,11 +94,6 @@ def volumes_used_with(view: StoreView, volume: str, node_id: str) -> tuple[str, 
     while more := {one for group in by_replica.values() if group & volumes for one in group} - volumes:
         volumes |= more
     return (volume, *sorted(volumes - {volume}))
-
-
-def is_away(view: StoreView, node_id: str) -> bool:
-    node = view.get(NODES, node_id)
-    return node is None or node.state is NodeState.DOWN
 
 
 def release_problem(node: Node) -> str:

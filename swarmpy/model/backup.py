@@ -35,6 +35,10 @@ class BackupPoint(Model, frozen=True):
         """The id as restic shows it."""
         return self.id[:8]
 
+    def began_by(self, at: float) -> bool:
+        """Return whether the backup began in or before the second of a Unix time. 0 stands for any time."""
+        return not at or int(self.created_at) <= at
+
 
 def select_point(
     points: Sequence[BackupPoint], label: str, *, at: float = 0.0, ref: str = "", now: float = math.inf
@@ -46,7 +50,7 @@ def select_point(
         ref: skip those whose id does not start with this.
         now: if there are others, skip those that a wrong clock has dated well after this Unix time.
     """
-    matching = [one for one in points if one.id.startswith(ref) and (not at or int(one.created_at) <= at)]
+    matching = [one for one in points if one.id.startswith(ref) and one.began_by(at)]
     if matching:
         return ([one for one in matching if one.created_at <= now + _MAX_CLOCK_LEAD_S] or matching)[-1]
     if not points:

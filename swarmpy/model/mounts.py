@@ -35,6 +35,11 @@ def local_mounts(task: TaskSpec) -> list[Mount]:
     return [mount for mount in writable_mounts(task) if mount.type is MountType.BIND or _is_local_volume(mount)]
 
 
+def is_per_task(mount: Mount) -> bool:
+    """Return whether a mount's source has a placeholder that gives each task a new one, which no successor can use."""
+    return ".Task.ID" in mount.source or ".Task.Name" in mount.source
+
+
 def backed_up_mounts(task: TaskSpec) -> list[Mount]:
     """Return the mounts that a backup policy covers: local volumes whose data is in the node's state directory."""
     return [mount for mount in local_mounts(task) if mount.type is MountType.VOLUME and not mount.driver_options]

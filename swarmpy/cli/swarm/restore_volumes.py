@@ -85,8 +85,7 @@ class VolumeRecovery:
         times = {}
         for replica in replicas:
             points = await self._client.backups.points(self._volumes[replica][0])
-            usable = (one.created_at for one in points if not self._at or int(one.created_at) <= self._at)
-            times[replica] = max(usable, default=0.0)
+            times[replica] = max((one.created_at for one in points if one.began_by(self._at)), default=0.0)
         return held_back(times, (await self._client.services.get(service)).service.desired_replicas)
 
     async def _follow(self, transfer: VolumeTransfer) -> None:

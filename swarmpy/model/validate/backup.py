@@ -8,7 +8,7 @@ from typing import Final
 
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.mounts import backed_up_mounts
+from swarmpy.model.mounts import backed_up_mounts, is_per_task
 from swarmpy.model.schedule import next_run_after
 from swarmpy.model.spec import Schedule, ServiceSpec
 from swarmpy.model.states import ModeKind, VolumeAffinity, enum_name
@@ -32,7 +32,7 @@ def check_backup(spec: ServiceSpec) -> Iterator[Problem]:
             "the service writes to no named local volume, and bind mounts and volumes with a driver or options, such "
             "as those on a file server, are not backed up: mount a volume, or remove the backup settings",
         )
-    elif any(".Task.ID" in one.source or ".Task.Name" in one.source for one in backed_up_mounts(spec.task)):
+    elif any(map(is_per_task, backed_up_mounts(spec.task))):
         yield Problem("backup", "a volume that is named after its task cannot be backed up: use {{.Task.Slot}}")
     elif spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         yield Problem("backup", "with the volume affinity none, a task may get an empty volume: remove one of them")
