@@ -31,6 +31,7 @@ from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.sso import Issuer
+from swarmpy.model.swarm_image import SwarmImage
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import Upgrade
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
@@ -254,4 +255,7 @@ BACKUP_TARGETS: Final[Table[BackupTarget]] = Table(
 BACKUPS: Final[Table[BackupStatus]] = Table(26, "backups", "backup", BackupStatus, Scope.CUSTOM, features.BACKUPS)
 VOLUME_TRANSFERS: Final[Table[VolumeTransfer]] = Table(
     27, "volume_transfers", "volume transfer", VolumeTransfer, Scope.ADMIN, features.VOLUME_TRANSFERS
+)
+SWARM_IMAGES: Final[Table[SwarmImage]] = Table(
+    28, "swarm_images", "swarm image", SwarmImage, Scope.CUSTOM, features.SWARM_IMAGES, (_by("stack"),)
 )

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from swarmpy.client.services import Services
     from swarmpy.client.sso import Sso
     from swarmpy.client.stats import Stats
+    from swarmpy.client.swarm_images import SwarmImages
     from swarmpy.client.tasks import Tasks
     from swarmpy.client.transfers import Transfers
     from swarmpy.client.upgrades import Upgrades
@@ -324,6 +325,14 @@ class Client:
         from swarmpy.client.transfers import Transfers
 
         return Transfers(self._transport.control(transfers_pb2, "Transfers"), self._call, self.on_node)
+
+    @cached_property
+    def swarm_images(self) -> SwarmImages:
+        from swarmpy.api.v1 import swarm_images_pb2
+        from swarmpy.client.swarm_images import SwarmImages
+
+        stub = self._transport.control(swarm_images_pb2, "SwarmImages")
+        return SwarmImages(stub, self._call, lambda node_id: self.on_node(node_id).image_copies)
 
     @cached_property
     def upgrades(self) -> Upgrades:

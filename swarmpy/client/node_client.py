@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from swarmpy.client.containers import Containers
     from swarmpy.client.images import Images
     from swarmpy.client.local_networks import LocalNetworks
+    from swarmpy.client.swarm_images import NodeImageCopies
     from swarmpy.client.task_access import TaskAccess
     from swarmpy.client.upgrades import NodeReleases
     from swarmpy.client.volume_data import VolumeData
@@ -51,6 +52,13 @@ class NodeClient:
         from swarmpy.client.images import Images
 
         return Images(self._stub(images_pb2, "Images"), self._call)
+
+    @cached_property
+    def image_copies(self) -> NodeImageCopies:
+        from swarmpy.api.v1 import swarm_images_pb2
+        from swarmpy.client.swarm_images import NodeImageCopies
+
+        return NodeImageCopies(self._stub(swarm_images_pb2, "NodeImageCopies"), self._call)
 
     @cached_property
     def local_networks(self) -> LocalNetworks:

@@ -148,6 +148,9 @@ BACKUPS: Final = 8
 VOLUME_TRANSFERS: Final = 8
 """Minimum feature level for moving, importing and restoring volumes, and for pinned and superseded claims."""
 
+SWARM_IMAGES: Final = 8
+"""Minimum feature level for images that the swarm keeps, and for the ports on which nodes serve them."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -169,6 +169,11 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "ListTransfers LocateVolume": Policy(Runs.READ, Role.ADMIN, "move, export or import volumes"),
         "MoveVolume ImportVolume CancelTransfer": Policy(Runs.LEADER, Role.ADMIN, "move, export or import volumes"),
     },
+    "SwarmImages": {
+        "ListSwarmImages": Policy(Runs.READ, Role.VIEWER, "view images"),
+        "BeginUpload CommitUpload": Policy(Runs.LEADER, Role.DEPLOYER, "upload images"),
+        "RemoveSwarmImage": Policy(Runs.LEADER, Role.DEPLOYER, "remove images"),
+    },
     "Routes": {
         "ListRoutes": Policy(Runs.LEADER_UNLESS_STALE, Role.VIEWER, "view routes"),
         "GetInternalRoot": Policy(Runs.READ, Role.VIEWER, "view routes"),
@@ -211,6 +216,12 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         # The leader calls these.
         "Prepare Send Receive Swap SetAside": replace(_TRANSFER_ON_NODE, audit=Audit.CHANGES, user_port=False),
     },
+    "NodeImageCopies": {
+        "WriteBlob": _on_node(Role.DEPLOYER, "upload images", Audit.CHANGES),  # the upload's row is audited
+        "PrepareUpload VerifyUpload HoldImage": replace(  # the leader calls these
+            _on_node(Role.ADMIN, "manage a node's copies of images", Audit.CHANGES), user_port=False
+        ),
+    },
     "LocalNetworks": {"List Get": _VIEW_NODE, "Create Remove": _CHANGE_NODE},
     "NodeReleases": {
         "CheckUpload UploadArchive DiscardArchive": _UPGRADE_NODE,
@@ -225,6 +236,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Dispatcher": {"Session Beat AnnounceRestart": _between_nodes(Runs.HERE, Nodes.ALL)},
     "CA": {"RenewCertificate": _between_nodes(Runs.HERE, Nodes.ALL)},
     "ServiceImages": {"InUse": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "ImageDirectory": {"LocateImage AuthorizeRead ReportBlobs": _between_nodes(Runs.LEADER, Nodes.ALL)},
+    "ImagePeer": {"ReadBlob": _between_nodes(Runs.HERE, Nodes.NONE)},  # served by workers, not by managers
     "Tunnels": {"SendResponses ReceiveRequests": _between_nodes(Runs.HERE, Nodes.ALL)},
     "Payloads": {"GetPayload": _between_nodes(Runs.READ, Nodes.ALL)},
     "Attachments": {"Attach KeepAttached": _between_nodes(Runs.LEADER, Nodes.ALL)},

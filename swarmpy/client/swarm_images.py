@@ -1,0 +1,183 @@
+"""Client calls that upload, list and remove the images that the swarm keeps without a registry."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.api.v1 import swarm_images_pb2 as pb
+from swarmpy.client.call import Caller
+from swarmpy.errors import Code, SwarmError, invalid, not_found
+from swarmpy.model.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
+from swarmpy.rpc.convert import fill, from_proto
+
+if TYPE_CHECKING:
+    from swarmpy.api.v1.swarm_images_pb2_grpc import NodeImageCopiesAsyncStub, SwarmImagesAsyncStub  # only in the stubs
+
+_CHUNK_BYTES: Final = 512 * 1024
+_COPY_TIMEOUT_S: Final = 1800.0
+"""For calls during which nodes copy or verify layers."""
+_WRITE_TIMEOUT_S: Final = 24 * 3600.0
+_ATTEMPTS: Final = 4
+_RETRY_DELAY_S: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class UploadResult:
+    """An uploaded image, and what was sent for it. Specs name it by `status.image.id`."""
+
+    status: SwarmImageStatus
+    sent_bytes: int
+    sent_layers: int
+    warnings: tuple[str, ...]
+
+
+class SwarmImages:
+    """The images that the swarm keeps (`client.swarm_images`). Each belongs to a stack; "" is outside all stacks."""
+
+    def __init__(self, stub: SwarmImagesAsyncStub, call: Caller, on_node: Callable[[str], NodeImageCopies]) -> None:
+        self._stub = stub
+        self._call = call
+        self._on_node = on_node
+
+    async def available(self, stack: str) -> Sequence[SwarmImage]:
+        """Return a stack's complete images that have a holder that is up, the latest push first."""
+        return [status.image for status in await self.list(stack) if status.is_available]
+
+    async def layers(self, stack: str) -> dict[str, ImageBlob]:
+        """Return the layers that an upload for a stack need not send, by diff ID."""
+        return {layer.diff_id: layer for image in reversed(await self.available(stack)) for layer in image.layers}
+
+    async def list(self, stack: str | None = None) -> Sequence[SwarmImageStatus]:
+        """Return the images of one stack or of all, including unfinished uploads, the latest push first."""
+        response = await self._call(self._stub.ListSwarmImages, pb.ListSwarmImagesRequest(stack=stack))
+        return [from_proto(one, SwarmImageStatus) for one in response.images]
+
+    async def upload(
+        self,
+        stack: str,
+        name: str,
+        documents: Sequence[bytes],
+        files: Mapping[str, Path],
+        *,
+        fingerprint: str = "",
+        content_digests: Mapping[str, str] = MappingProxyType({}),
+        on_progress: Callable[[ImageBlob, int], None] | None = None,
+    ) -> UploadResult:
+        """Upload the layers that the stack lacks, and return when two nodes hold the image, or else with a warning.
+
+        An interrupted upload resumes, both within this call and in a later one.
+
+        Args:
+            documents: the image's manifest or index, followed by the manifests and configs that it refers to.
+            files: the layers, by digest. Those that `layers` returns may be left out.
+            fingerprint, content_digests: stored with the image and, by digest, with its layers.
+            on_progress: called with a layer and the number of its bytes that have been sent.
+
+        Raises:
+            SwarmError: NOT_FOUND if a layer is neither in the swarm nor in `files`; CORRUPT if one does not match its
+                digests; PERMISSION_DENIED above the quota; RESOURCE_EXHAUSTED if the nodes are full.
+        """
+        begin = pb.BeginUploadRequest(
+            stack=stack, name=name, documents=documents, fingerprint=fingerprint, content_digests=content_digests
+        )
+        layers, attempt = _LayerReader(files, on_progress), 1
+        while True:
+            try:
+                response = await self._upload_once(begin, layers)
+            except SwarmError as error:
+                # gRPC reports a connection that breaks during a write as INTERNAL.
+                if error.code not in (Code.UNAVAILABLE, Code.INTERNAL) or attempt == _ATTEMPTS:
+                    raise
+                await self._call.clock.sleep(attempt * _RETRY_DELAY_S)
+                attempt += 1
+            else:
+                status = from_proto(response.status, SwarmImageStatus)
+                return UploadResult(status, layers.sent_bytes, len(layers.sent_digests), tuple(response.warnings))
+
+    async def _upload_once(self, begin: pb.BeginUploadRequest, layers: _LayerReader) -> pb.CommitUploadResponse:
+        upload = await self._call(self._stub.BeginUpload, begin, _COPY_TIMEOUT_S)
+        for missing in upload.missing:
+            blob = from_proto(missing.blob, ImageBlob)
+            chunks = layers.open(blob, missing.offset)
+            await self._on_node(upload.node_id).write(upload.image_id, blob, missing.offset, chunks)
+        commit = pb.CommitUploadRequest(image_id=upload.image_id)
+        return await self._call(self._stub.CommitUpload, commit, _COPY_TIMEOUT_S)
+
+    async def remove(self, ref: str, *, force: bool = False) -> str:
+        """Remove an image that no service uses, given its reference or a prefix of its digest. Return its reference.
+
+        Args:
+            force: remove it even if earlier versions of services need it, which can then not be restored.
+        """
+        request = pb.RemoveSwarmImageRequest(request_id=self._call.request_id(), ref=ref, force=force)
+        return (await self._call(self._stub.RemoveSwarmImage, request)).image_id
+
+
+class _LayerReader:
+    """Reads the layers of one upload, and counts what is sent."""
+
+    def __init__(self, files: Mapping[str, Path], on_progress: Callable[[ImageBlob, int], None] | None) -> None:
+        self._files, self._on_progress = files, on_progress
+        self.sent_bytes = 0
+        self.sent_digests: set[str] = set()
+
+    def open(self, blob: ImageBlob, offset: int) -> AsyncIterator[bytes]:
+        if blob.digest not in self._files:
+            raise not_found(
+                f"layer {blob.digest} is on no node that can be reached, and was not supplied: see `swarmpy image ls "
+                "--swarm`, and run the command again"
+            )
+        self.sent_digests.add(blob.digest)
+        return self._chunks(self._files[blob.digest], blob, offset)
+
+    async def _chunks(self, path: Path, blob: ImageBlob, offset: int) -> AsyncIterator[bytes]:
+        try:
+            with await asyncio.to_thread(path.open, "rb") as file:
+                file.seek(offset)
+                while chunk := await asyncio.to_thread(file.read, _CHUNK_BYTES):
+                    yield chunk
+                    self.sent_bytes += len(chunk)
+                    if self._on_progress is not None:
+                        self._on_progress(blob, file.tell())
+        except OSError as error:
+            raise invalid(f"cannot read the layer {path}: {error.strerror}") from error
+
+
+class NodeImageCopies:
+    """One node's copies of swarm images. These calls are for `SwarmImages` and the leader, and are not a stable API."""
+
+    def __init__(self, stub: NodeImageCopiesAsyncStub, call: Caller) -> None:
+        self._stub = stub
+        self._call = call
+
+    async def prepare(
+        self, image: SwarmImage, documents: Sequence[bytes], known_digests: Sequence[str]
+    ) -> Sequence[pb.MissingBlob]:
+        request = pb.PrepareUploadRequest(documents=documents, known_digests=known_digests)
+        fill(request.image, image)
+        return (await self._call(self._stub.PrepareUpload, request, _COPY_TIMEOUT_S)).missing
+
+    async def write(self, image_id: str, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
+        async def requests() -> AsyncIterator[pb.BlobChunk]:
+            yield pb.BlobChunk(image_id=image_id, blob=pb.ImageBlob(digest=blob.digest), offset=offset)
+            async for chunk in chunks:
+                yield pb.BlobChunk(data=chunk)
+
+        await self._call.upload(self._stub.WriteBlob, requests(), _WRITE_TIMEOUT_S)
+
+    async def verify(self, image: SwarmImage, unverified: Sequence[ImageBlob]) -> None:
+        request = pb.VerifyUploadRequest()
+        fill(request.image, image)
+        for layer in unverified:
+            fill(request.unverified.add(), layer)
+        await self._call(self._stub.VerifyUpload, request, _COPY_TIMEOUT_S)
+
+    async def hold(self, image: SwarmImage) -> None:
+        request = pb.HoldImageRequest()
+        fill(request.image, image)
+        await self._call(self._stub.HoldImage, request, _COPY_TIMEOUT_S)
