@@ -13,6 +13,7 @@ from swarmpy.model.service import Service
 
 _LIMITS: Final = {
     Role.VIEWER: "as a viewer, ask an operator or a deployer for logs and changes",
+    Role.LOG_READER: "as a log reader, ask an operator or a deployer for changes",
     Role.OPERATOR: "as an operator, ask a deployer to change the spec",
 }
 

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
 from swarmpy.model.history import HistoryEntry
 from swarmpy.model.service import Service, ServiceVersion
@@ -32,6 +33,9 @@ def redact(row: Any) -> Any:
             return replace(row, task=_redact_spec(row.task))
         case HistoryEntry():
             return replace(row, spec=_redact_spec(row.spec))
+        case Cluster():
+            logs = replace(row.spec.logs, default_driver=_redact_spec(row.spec.logs.default_driver))
+            return replace(row, spec=replace(row.spec, logs=logs))
         case Config():
             return replace(row, spec=replace(row.spec, data=b""))
     return row

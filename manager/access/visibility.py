@@ -71,12 +71,14 @@ class FilteredView:
 
     def show(self, table: Table[T], row: T) -> T | None:
         """Return the row as the caller may see it, or None if it is hidden."""
+        if table is tables.CLUSTERS and self._redacted and not self._caller.is_admin:
+            return redact(row)
         if table.scope is Scope.PUBLIC:
             return self._without_hidden_services(row) if table is tables.NODES and self._redacted else row
         role = self._role_on_row(table, row)
         if role is None:
             return None
-        return redact(row) if role is Role.VIEWER and self._redacted else row
+        return redact(row) if self._redacted and not role.includes(Role.OPERATOR) else row
 
     def _show_all(self, table: Table[T], rows: Collection[T]) -> Collection[T]:
         return [shown for row in rows if (shown := self.show(table, row)) is not None]

@@ -24,7 +24,7 @@ from swarmpy.manager.store.tables import TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
-from swarmpy.model.access import NO_QUOTA, CallerIdentity, Grant, Token, TokenKind, User
+from swarmpy.model.access import NO_QUOTA, CallerIdentity, Grant, Role, Token, TokenKind, User
 from swarmpy.model.validate.access import check_name, normalize_grants
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security.user_certificates import csr_key_digest, issue_user_certificate
@@ -167,8 +167,11 @@ def find_user(view: StoreView, ref: str) -> User:
 
 def require_grant_features(view: StoreView, grants: Iterable[Grant]) -> None:
     """Raise FAILED_PRECONDITION if a manager is too old to enforce the grants."""
-    if any(grant.quota != NO_QUOTA for grant in grants):
-        require_feature_level(get_cluster(view), "quotas", features.QUOTAS)
+    for grant in grants:
+        if grant.quota != NO_QUOTA:
+            require_feature_level(get_cluster(view), "quotas", features.QUOTAS)
+        if grant.role is Role.LOG_READER:
+            require_feature_level(get_cluster(view), f"the {grant.role} role", features.KEPT_LOGS)
 
 
 def check_digest(digest: str) -> None:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from swarmpy.client.blocking import BlockingClient
     from swarmpy.client.client import Client
-    from swarmpy.client.log_lines import LogBatch, LogLine
+    from swarmpy.client.log_lines import LogBatch, LogLine, MissingNode, PurgedLogs
     from swarmpy.client.progress import Progress
     from swarmpy.client.results import (
         Change,
@@ -111,6 +111,7 @@ __all__ = [
     "ListedService",
     "LogBatch",
     "LogLine",
+    "MissingNode",
     "ModeKind",
     "NetworkAttachment",
     "NetworkFilter",
@@ -122,6 +123,7 @@ __all__ = [
     "Placement",
     "PortSpec",
     "Progress",
+    "PurgedLogs",
     "Quota",
     "Reason",
     "Rebalanced",
@@ -162,7 +164,7 @@ __all__ = [
 _EXPORTS_BY_MODULE: Final = {
     "swarmpy.client.blocking": "BlockingClient",
     "swarmpy.client.client": "Client",
-    "swarmpy.client.log_lines": "LogBatch LogLine",
+    "swarmpy.client.log_lines": "LogBatch LogLine MissingNode PurgedLogs",
     "swarmpy.client.progress": "Progress",
     "swarmpy.client.results": (
         "Change Changes ClusterInfo Consensus ConsensusMember FormerUnlockKey Initialised Joined NodeInfo ObjectKind "

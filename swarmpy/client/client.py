@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from swarmpy.client.images import Images
     from swarmpy.client.local import LocalNode
     from swarmpy.client.local_networks import LocalNetworks
-    from swarmpy.client.log_lines import LogBatch
+    from swarmpy.client.log_lines import LogBatch, PurgedLogs
     from swarmpy.client.networks import Networks
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.nodes import Nodes
@@ -216,7 +216,7 @@ class Client:
         since: float = 0.0,
         until: float = 0.0,
     ) -> AsyncGenerator[LogBatch]:
-        """Yield the logs of a service or a task.
+        """Yield the logs of a service's current tasks or of one task, in no order between tasks. See `search_logs`.
 
         Args:
             tail: how many of each task's last lines to return; None for all.
@@ -225,6 +225,47 @@ class Client:
         from swarmpy.client import streams
 
         return streams.logs(self._control, self._call, ref, follow=follow, tail=tail, since=since, until=until)
+
+    def search_logs(
+        self,
+        ref: str = "",
+        *,
+        stack: str = "",
+        grep: str = "",
+        since: float = 0.0,
+        until: float = 0.0,
+        tail: int | None = None,
+        last: int | None = None,
+        follow: bool = False,
+    ) -> AsyncGenerator[LogBatch]:
+        """Yield the logs of a service, a task or a stack from all nodes, in time order. It may have been removed.
+
+        Args:
+            ref: a service or a task. Give either this or `stack`.
+            grep: an RE2 regular expression that lines must match.
+            since, until: Unix timestamps; 0 is no limit.
+            tail: how many of each task's last matching lines to return; None for all. A service's removed tasks on one
+                node count as one task.
+            last: how many of the whole result's last lines to return, at most 10,000; None for all.
+            follow: continue with new lines, as they arrive.
+
+        Raises:
+            SwarmError: NOT_FOUND if it neither exists nor has logs; INVALID_ARGUMENT if `grep` is invalid.
+        """
+        from swarmpy.api.v1 import logs_pb2
+        from swarmpy.client.log_search import search_logs
+
+        request = logs_pb2.SearchLogsRequest(
+            ref=ref, stack=stack, grep=grep, since=since, until=until, tail=tail, last=last, follow=follow
+        )
+        return search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request)
+
+    async def purge_logs(self, ref: str) -> PurgedLogs:
+        """Delete what a service or a task has logged so far, on all nodes that respond. It may have been removed."""
+        from swarmpy.api.v1 import logs_pb2
+        from swarmpy.client.log_search import purge_logs
+
+        return await purge_logs(self._transport.control(logs_pb2, "Logs"), self._call, ref)
 
     async def drain(self, ref: str, *, on_wait: Callable[[str], None] = lambda message: None) -> list[str]:
         """Set a node's availability to drain, and wait until its tasks have left and their replacements are ready.

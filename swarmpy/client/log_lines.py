@@ -9,7 +9,7 @@ class LogLine(Model, frozen=True):
     """One log line. `at` is a Unix timestamp. `data` keeps the newline in container logs, but not in service logs.
 
     A `partial` line had no newline. It either continues in the next line of the same task and stream, or is the
-    program's final output.
+    program's final output. Only `search_logs` sets `service`, `slot` and `node_name`.
     """
 
     task_id: str
@@ -18,10 +18,38 @@ class LogLine(Model, frozen=True):
     data: bytes
     stderr: bool = False
     partial: bool = False
+    service: str = ""
+    slot: str = ""
+    node_name: str = ""
+
+
+class MissingNode(Model, frozen=True):
+    """A node whose logs were not all reached. `reason` continues a sentence that starts with the node's name."""
+
+    node_id: str
+    name: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"node {self.name} {self.reason}"
 
 
 class LogBatch(Model, frozen=True):
-    """A batch of log lines, with warnings about missing ones (for example from an unresponsive node)."""
+    """A batch of log lines, with warnings about missing ones (for example from an unresponsive node).
+
+    Only `search_logs` sets the last two fields. `warnings` also has a message for each `missing` node. `caught_up`
+    marks the batch after which all stored lines have been sent.
+    """
 
     lines: tuple[LogLine, ...] = ()
     warnings: tuple[str, ...] = ()
+    missing: tuple[MissingNode, ...] = ()
+    caught_up: bool = False
+
+
+class PurgedLogs(Model, frozen=True):
+    """The number and size of the task logs that were deleted, and the nodes that may still have some."""
+
+    tasks: int
+    size_bytes: int
+    missing: tuple[MissingNode, ...] = ()

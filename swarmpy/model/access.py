@@ -14,6 +14,7 @@ class Role(enum.StrEnum):
     """A set of permissions. Each role includes those above it."""
 
     VIEWER = "viewer"
+    LOG_READER = "log-reader"
     OPERATOR = "operator"
     DEPLOYER = "deployer"
     ADMIN = "admin"

@@ -4,6 +4,7 @@ from typing import Final
 
 from swarmpy.model.access_spec import DEFAULT_ACCESS, AccessSpec
 from swarmpy.model.base import Model
+from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS, LogSettings
 from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec
 
@@ -67,6 +68,7 @@ class ClusterSpec(Model, frozen=True):
     data_path_port: int = 0
     edge: EdgeSpec = DEFAULT_EDGE
     access: AccessSpec = DEFAULT_ACCESS
+    logs: LogSettings = DEFAULT_LOG_SETTINGS
 
 
 class Cluster(Model, frozen=True):

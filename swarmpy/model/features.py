@@ -151,6 +151,9 @@ VOLUME_TRANSFERS: Final = 8
 SWARM_IMAGES: Final = 8
 """Minimum feature level for images that the swarm keeps, and for the ports on which nodes serve them."""
 
+KEPT_LOGS: Final = 8
+"""Minimum feature level for the cluster's log settings, and for the log-reader role."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

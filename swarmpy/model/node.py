@@ -35,6 +35,7 @@ class Capability(enum.StrEnum):
     ISOLATION: security options, shm size, namespace modes and volume options, which earlier releases would ignore.
     FILES: secrets, configs and volume subpaths.
     LOGS: remote log drivers and log tags.
+    KEPT_LOGS: keeping and searching the logs of removed tasks, and the default log driver.
     ENCRYPTION: encrypted overlay networks.
     MACVLAN: macvlan networks, which earlier releases would treat as overlays.
     EDGE: serving routes, which needs HAProxy.
@@ -57,6 +58,7 @@ class Capability(enum.StrEnum):
     ISOLATION = "isolation"
     FILES = "files"
     LOGS = "logs"
+    KEPT_LOGS = "kept-logs"
     PRIVILEGED = "privileged"
     EDGE = "edge"
     ROUTE_OPTIONS = "route-options"

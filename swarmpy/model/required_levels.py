@@ -20,6 +20,7 @@ from swarmpy.model.config import ConfigSpec
 from swarmpy.model.constraints import normalize_constraint, parse
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.logs.log_options import needs_newer_release
+from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.route import DEFAULT_EDGE
 from swarmpy.model.secret import SecretSpec
@@ -74,6 +75,8 @@ def required_levels(spec: Spec) -> Iterator[Requirement]:
                 yield "settings for routes", features.ROUTES
             if spec.access != DEFAULT_ACCESS:
                 yield "settings for remote users", features.USERS
+            if spec.logs != DEFAULT_LOG_SETTINGS:
+                yield "settings for logs", features.KEPT_LOGS
         case ContainerAttachment():
             yield "standalone containers on cluster networks", features.ATTACHMENTS
             if any(network.address for network in spec.networks):

@@ -109,7 +109,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "GetTask ListTasks": Policy(Runs.READ, Role.VIEWER, "view tasks", nodes=Nodes.READERS),
         "GetNetwork ListNetworks": Policy(Runs.READ, Role.VIEWER, "view networks", nodes=Nodes.READERS),
         "GetConfig ListConfigs GetSecret ListSecrets": Policy(Runs.READ, Role.VIEWER, "view configs and secrets"),
-        "Logs": Policy(Runs.LEADER, Role.OPERATOR, "read logs"),
+        "Logs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),
         "AskNameServer": Policy(Runs.LEADER, Role.OPERATOR, "resolve names in tasks"),
         "UpdateService RestartService": Policy(Runs.LEADER, Role.OPERATOR, "update services"),
         "RebalanceService ControlUpdate": Policy(Runs.LEADER, Role.OPERATOR, "update services"),
@@ -181,6 +181,10 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "Stats": {
         "ListServiceStats ListNodeStats ListTaskStats GetStatsHistory": Policy(Runs.LEADER, Role.VIEWER, "view stats"),
+    },
+    "Logs": {
+        "SearchLogs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),
+        "PurgeLogs": Policy(Runs.LEADER, Role.ADMIN, "purge logs", audit=Audit.CALL),
     },
     "Audit": {"ReadAudit": Policy(Runs.READ, Role.ADMIN, "read the audit log", nodes=Nodes.NONE)},
     "EventHistory": {

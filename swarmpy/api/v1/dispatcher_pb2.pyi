@@ -99,6 +99,7 @@ class WorkerMessage(_message.Message):
     EDGE_STATUS_FIELD_NUMBER: _builtins.int
     VERSION_SAMPLE_FIELD_NUMBER: _builtins.int
     WAKE_SERVICES_FIELD_NUMBER: _builtins.int
+    LOG_REPLY_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
         """first, once"""
@@ -139,6 +140,8 @@ class WorkerMessage(_message.Message):
 
     @_builtins.property
     def wake_services(self) -> Global___WakeServices: ...
+    @_builtins.property
+    def log_reply(self) -> Global___LogReply: ...
     def __init__(
         self,
         *,
@@ -157,12 +160,13 @@ class WorkerMessage(_message.Message):
         edge_status: _edge_pb2.EdgeStatus | None = ...,
         version_sample: Global___VersionSample | None = ...,
         wake_services: Global___WakeServices | None = ...,
+        log_reply: Global___LogReply | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "log_reply", b"log_reply", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "log_reply", b"log_reply", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status", "version_sample", "wake_services"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status", "version_sample", "wake_services", "log_reply"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -187,6 +191,8 @@ class ManagerMessage(_message.Message):
     STATS_PERIOD_FIELD_NUMBER: _builtins.int
     EDGE_FIELD_NUMBER: _builtins.int
     VERSION_SAMPLING_FIELD_NUMBER: _builtins.int
+    LOG_REQUEST_FIELD_NUMBER: _builtins.int
+    LOG_SETTINGS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """first, once"""
@@ -221,6 +227,12 @@ class ManagerMessage(_message.Message):
 
     @_builtins.property
     def version_sampling(self) -> Global___VersionSampling: ...
+    @_builtins.property
+    def log_request(self) -> Global___LogRequest: ...
+    @_builtins.property
+    def log_settings(self) -> _types_pb2.LogSettings:
+        """before the first assignments, and on every change"""
+
     def __init__(
         self,
         *,
@@ -239,12 +251,14 @@ class ManagerMessage(_message.Message):
         stats_period: Global___StatsPeriod | None = ...,
         edge: _edge_pb2.EdgeUpdate | None = ...,
         version_sampling: Global___VersionSampling | None = ...,
+        log_request: Global___LogRequest | None = ...,
+        log_settings: _types_pb2.LogSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling", "log_request", "log_settings"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -1028,12 +1042,15 @@ class LogSubscription(_message.Message):
     SINCE_FIELD_NUMBER: _builtins.int
     UNTIL_FIELD_NUMBER: _builtins.int
     TASK_SINCE_FIELD_NUMBER: _builtins.int
+    GREP_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     cancel: _builtins.bool
     follow: _builtins.bool
     tail: _builtins.int
     since: _builtins.float
     until: _builtins.float
+    grep: _builtins.str
+    """send only the lines that match this RE2 regular expression"""
     @_builtins.property
     def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1049,10 +1066,11 @@ class LogSubscription(_message.Message):
         since: _builtins.float = ...,
         until: _builtins.float = ...,
         task_since: _abc.Iterable[_builtins.float] | None = ...,
+        grep: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_tail", b"_tail", "tail", b"tail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tail", b"_tail", "cancel", b"cancel", "follow", b"follow", "id", b"id", "since", b"since", "tail", b"tail", "task_ids", b"task_ids", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tail", b"_tail", "cancel", b"cancel", "follow", b"follow", "grep", b"grep", "id", b"id", "since", b"since", "tail", b"tail", "task_ids", b"task_ids", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__tail: _TypeAlias = _typing.Literal["tail"]  # noqa: Y015
     _WhichOneofArgType__tail: _TypeAlias = _typing.Literal["_tail", b"_tail"]  # noqa: Y015
@@ -1117,3 +1135,81 @@ class WorkerLogLine(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___WorkerLogLine: _TypeAlias = WorkerLogLine  # noqa: Y015
+
+@_typing.final
+class LogRequest(_message.Message):
+    """A step of a log search or purge. The node sends one `LogReply` for each step other than `cancel`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    SEARCH_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_FIELD_NUMBER: _builtins.int
+    CANCEL_FIELD_NUMBER: _builtins.int
+    PURGE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    search: _builtins.bytes
+    """MessagePack of swarmpy.model.logs.search.LogQuery; the reply has no lines yet"""
+    next_page: _builtins.bool
+    cancel: _builtins.bool
+    purge: _builtins.bytes
+    """MessagePack of swarmpy.model.logs.search.LogSelector"""
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        search: _builtins.bytes = ...,
+        next_page: _builtins.bool = ...,
+        cancel: _builtins.bool = ...,
+        purge: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cancel", b"cancel", "next_page", b"next_page", "purge", b"purge", "search", b"search", "step", b"step"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel", b"cancel", "id", b"id", "next_page", b"next_page", "purge", b"purge", "search", b"search", "step", b"step"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_step: _TypeAlias = _typing.Literal["search", "next_page", "cancel", "purge"]  # noqa: Y015
+    _WhichOneofArgType_step: _TypeAlias = _typing.Literal["step", b"step"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_step) -> _WhichOneofReturnType_step | None: ...
+
+Global___LogRequest: _TypeAlias = LogRequest  # noqa: Y015
+
+@_typing.final
+class LogReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    TASKS_FIELD_NUMBER: _builtins.int
+    SEARCHED_AT_FIELD_NUMBER: _builtins.int
+    PURGED_BYTES_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    done: _builtins.bool
+    problem: _builtins.str
+    """why the request failed, or why lines are missing"""
+    page: _builtins.bytes
+    """MessagePack of swarmpy.model.logs.search.LogPage; empty while the node finds nothing"""
+    tasks: _builtins.int
+    """in the first reply: the number of selected logs"""
+    searched_at: _builtins.float
+    """in the first reply: the node's time; the search covers the lines up to it"""
+    purged_bytes: _builtins.int
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        done: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+        page: _builtins.bytes = ...,
+        tasks: _builtins.int = ...,
+        searched_at: _builtins.float = ...,
+        purged_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "id", b"id", "page", b"page", "problem", b"problem", "purged_bytes", b"purged_bytes", "searched_at", b"searched_at", "tasks", b"tasks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogReply: _TypeAlias = LogReply  # noqa: Y015

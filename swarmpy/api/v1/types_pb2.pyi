@@ -3717,6 +3717,7 @@ class ClusterSpec(_message.Message):
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
     EDGE_FIELD_NUMBER: _builtins.int
     ACCESS_FIELD_NUMBER: _builtins.int
+    LOGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     heartbeat_period_s: _builtins.float
     task_history_limit: _builtins.int
@@ -3736,6 +3737,8 @@ class ClusterSpec(_message.Message):
     def edge(self) -> Global___EdgeSpec: ...
     @_builtins.property
     def access(self) -> Global___AccessSpec: ...
+    @_builtins.property
+    def logs(self) -> Global___LogSettings: ...
     def __init__(
         self,
         *,
@@ -3754,10 +3757,11 @@ class ClusterSpec(_message.Message):
         data_path_port: _builtins.int = ...,
         edge: Global___EdgeSpec | None = ...,
         access: Global___AccessSpec | None = ...,
+        logs: Global___LogSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "default_addr_mask", b"default_addr_mask", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "default_addr_mask", b"default_addr_mask", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "logs", b"logs", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "logs", b"logs", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__default_addr_mask: _TypeAlias = _typing.Literal["default_addr_mask"]  # noqa: Y015
     _WhichOneofArgType__default_addr_mask: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask"]  # noqa: Y015
@@ -3785,6 +3789,39 @@ class ClusterSpec(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__task_history_limit) -> _WhichOneofReturnType__task_history_limit | None: ...
 
 Global___ClusterSpec: _TypeAlias = ClusterSpec  # noqa: Y015
+
+@_typing.final
+class LogSettings(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RETENTION_S_FIELD_NUMBER: _builtins.int
+    BUDGET_BYTES_FIELD_NUMBER: _builtins.int
+    DEFAULT_DRIVER_FIELD_NUMBER: _builtins.int
+    retention_s: _builtins.float
+    budget_bytes: _builtins.int
+    @_builtins.property
+    def default_driver(self) -> Global___LogDriver: ...
+    def __init__(
+        self,
+        *,
+        retention_s: _builtins.float | None = ...,
+        budget_bytes: _builtins.int | None = ...,
+        default_driver: Global___LogDriver | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_retention_s", b"_retention_s", "budget_bytes", b"budget_bytes", "default_driver", b"default_driver", "retention_s", b"retention_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_retention_s", b"_retention_s", "budget_bytes", b"budget_bytes", "default_driver", b"default_driver", "retention_s", b"retention_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
+    _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__retention_s: _TypeAlias = _typing.Literal["retention_s"]  # noqa: Y015
+    _WhichOneofArgType__retention_s: _TypeAlias = _typing.Literal["_retention_s", b"_retention_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__budget_bytes) -> _WhichOneofReturnType__budget_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__retention_s) -> _WhichOneofReturnType__retention_s | None: ...
+
+Global___LogSettings: _TypeAlias = LogSettings  # noqa: Y015
 
 @_typing.final
 class AccessSpec(_message.Message):

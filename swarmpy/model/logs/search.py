@@ -1,0 +1,97 @@
+"""A log search as the leader sends it to nodes, and the pages of lines that come back."""
+
+from typing import Final
+
+import msgspec
+
+from swarmpy.errors import invalid
+from swarmpy.model.access import Grant, Role, is_granted
+from swarmpy.model.base import Model
+from swarmpy.model.pattern import parse_pattern
+
+MAX_LAST_LINES: Final = 10_000
+MIN_ID_PREFIX: Final = 8
+"""A shorter prefix of a removed object's id could be the name of another one."""
+
+
+class LoggedTask(Model, frozen=True):
+    """The task that wrote a log. `slot` is its number or, in a global service, its node's id."""
+
+    id: str
+    service_id: str = ""
+    service: str = ""
+    stack: str = ""
+    slot: str = ""
+    node_id: str = ""
+
+
+class LogSelector(Model, frozen=True):
+    """The logs that a request is about.
+
+    The leader has resolved and authorized `task_ids`. Only the nodes know about removed tasks, so they match those
+    against `ref` or `stack`, and check the caller's `grants` against the stack that they recorded.
+    """
+
+    task_ids: frozenset[str] = frozenset()
+    ref: str = ""
+    stack: str = ""
+    grants: tuple[Grant, ...] = ()
+
+    def selects(self, task: LoggedTask, node_id: str) -> bool:
+        """Return whether a log on the node `node_id` is selected."""
+        if task.id in self.task_ids:
+            return True
+        # A machine gets a new id when it joins. Its earlier logs may be from another swarm, with other stacks.
+        role = Role.LOG_READER if task.node_id == node_id else Role.ADMIN
+        return self._names(task) and is_granted(self.grants, role, task.stack)
+
+    def _names(self, task: LoggedTask) -> bool:
+        if not self.ref:
+            return bool(self.stack) and task.stack == self.stack
+        if self.ref in (task.service, f"{task.service}.{task.slot}"):
+            return True
+        prefix = self.ref.removeprefix(f"{task.service}.{task.slot}.")
+        return len(prefix) >= MIN_ID_PREFIX and (task.id.startswith(prefix) or task.service_id.startswith(prefix))
+
+
+class LogQuery(Model, frozen=True):
+    """A search of one node's logs. The fields are those of `SearchLogsRequest`."""
+
+    selector: LogSelector
+    grep: str = ""
+    since: float = 0.0
+    until: float = 0.0
+    tail: int | None = None
+    last: int | None = None
+    task_since: dict[str, float] = {}
+
+
+class FoundLine(msgspec.Struct, array_like=True, gc=False):
+    """A line, or a part of a long one. `data` includes the newline, if there is one."""
+
+    at: float
+    task_id: str
+    stderr: bool
+    data: bytes
+
+
+class LogPage(Model, frozen=True):
+    """Consecutive lines of a result, with the tasks that wrote them. Only the leader fills in `node_names`, by id."""
+
+    lines: list[FoundLine] = []
+    tasks: dict[str, LoggedTask] = {}
+    node_names: dict[str, str] = {}
+
+
+def check_search(grep: str, tail: int | None, last: int | None) -> None:
+    """Raise INVALID_ARGUMENT if a search's pattern or one of its line counts is invalid."""
+    try:
+        parse_pattern(grep)
+    except ValueError as error:
+        raise invalid(
+            f"the pattern {grep[:80]!r} {error}; use RE2 syntax, with a backslash before literal punctuation"
+        ) from error
+    if tail is not None and tail < 0:
+        raise invalid(f"cannot show the last {tail} lines of each task: use 0 or more")
+    if last is not None and not 0 <= last <= MAX_LAST_LINES:
+        raise invalid(f"cannot show the last {last} lines: use 0 to {MAX_LAST_LINES}")
