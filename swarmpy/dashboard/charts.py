@@ -36,7 +36,9 @@ OPTIONAL_METRICS: Final = (
     Metric("connections", "Open connections", formatting.number, 1),
     Metric("received_bytes_per_s", "Network in", formatting.throughput, 1024),
     Metric("sent_bytes_per_s", "Network out", formatting.throughput, 1024),
+    Metric("read_bytes_per_s", "Disk reads", formatting.throughput, 1024),
     Metric("written_bytes_per_s", "Disk writes", formatting.throughput, 1024),
+    Metric("disk_used_bytes", "Disk used", formatting.size, 2**20),
 )
 """Charted only if they were above zero at some time."""
 

@@ -10,13 +10,14 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, Final
 
+import click
 from aiohttp import WSCloseCode, web
 from aiohttp.typedefs import Middleware
 
 from swarmpy.aio.cancellation import race
 from swarmpy.client import SwarmError
 from swarmpy.dashboard import auth
-from swarmpy.dashboard.actions import Action
+from swarmpy.dashboard.actions.base import Action, Panel
 from swarmpy.dashboard.live import LivePage
 from swarmpy.dashboard.pages.search import SUGGESTIONS, find_objects
 from swarmpy.dashboard.rendering import STATIC_DIR, Renderer
@@ -24,6 +25,8 @@ from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.terminal import run_terminal
 
 MAX_REQUEST_BYTES: Final = 64 * 1024
+MAX_ACTION_BYTES: Final = 512 * 1024
+"""The limit for the form of a signed-in user, which may have all environment variables of a service."""
 MAX_SOCKETS_PER_SESSION: Final = 64
 PING_INTERVAL_S: Final = 30.0
 SHUTDOWN_TIMEOUT_S: Final = 1.0
@@ -110,13 +113,20 @@ class PageHandlers:
         action = self._actions.get(request.match_info["action"])
         if action is None:
             raise web.HTTPNotFound
-        form = await read_form(request)
         try:
-            message, *warnings = await action(self._session_of(request).state.client, request.match_info["id"], form)
+            form = await read_form(request.clone(client_max_size=MAX_ACTION_BYTES))
+            result = await action(self._session_of(request).state.client, request.match_info["id"], form)
+        except web.HTTPRequestEntityTooLarge as error:
+            message = f"the form is larger than {MAX_ACTION_BYTES // 1024} KiB: use the command line"
+            return web.json_response({"error": message}, status=error.status)
+        except click.UsageError as error:  # actions share the parsers of the command line
+            return web.json_response({"error": error.format_message()}, status=HTTPStatus.BAD_REQUEST)
         except SwarmError as error:
             status = HTTPStatus.SERVICE_UNAVAILABLE if error.retryable else HTTPStatus.BAD_REQUEST
             return web.json_response({"error": error.message}, status=status)
-        return web.json_response({"message": message, "warnings": warnings})
+        if isinstance(result, Panel):
+            return web.json_response({"panel": self._renderer.template(result.template, **result.values)})
+        return web.json_response({"message": result[0], "warnings": result[1:]})
 
     async def _live(self, request: web.Request) -> web.WebSocketResponse:
         return await self._websocket(request, lambda opened, state: LivePage(opened, state, self._renderer).serve())

@@ -59,8 +59,8 @@ class Renderer:
         return self._templates.get_template(name).render(values)
 
     def fragment(self, state: ClusterState, url: URL) -> tuple[Page, str]:
-        """Return the page and the HTML of its live part."""
-        view = PageContext(state, url)
+        """Return the page and the HTML of its live part, for a WebSocket."""
+        view = PageContext(state, url, is_live=True)
         page = build_page(view)
         return page, self._render(state, view, page, page.template)
 

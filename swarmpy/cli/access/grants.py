@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 from msgspec.structs import replace
@@ -22,6 +22,9 @@ from swarmpy.model.states import NodeRole
 from swarmpy.model.validate.access import normalize_grants
 from swarmpy.units import human_duration, parse_lifetime_s
 
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 ROLES: Final = click.Choice([role.value for role in Role])
@@ -29,6 +32,13 @@ NEVER: Final = "never"
 QUOTA_HELP: Final = (
     f"The most that each stack may use, such as replicas=20,cpus=4,memory=8g. `{UNLIMITED}` removes one of these."
 )
+MANAGERS_WARNING: Final = (
+    f"adding `--allow {ExceptionKind.MANAGERS}`, because the swarm has no workers. A task that escapes "
+    "its container on a manager controls the swarm. When workers have joined, remove the exception with "
+    f"`--allow-rm {ExceptionKind.MANAGERS}`."
+)
+_PORT_IS_OFF: Final = "the user port is off; open it with `swarmpy swarm update --user-port PORT`"
+_ROOT_IS_ROTATING: Final = "the root CA is being rotated, and this credential stops working when that finishes"
 
 
 def grant_options(command: Command) -> Command:
@@ -120,17 +130,22 @@ def _require_quota_support(session: Session, grant: Grant) -> None:
 
 def _allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
     """Add the exception `managers` to a deployer's grant, with a warning, if its tasks would have no other node."""
+    if grant.role is not Role.DEPLOYER or not session.run(lambda client: needs_managers(client, grant)):
+        return grant
+    session.warn(f"Warning: {MANAGERS_WARNING}")
+    return allow_managers(grant)
+
+
+async def needs_managers(client: Client, grant: Grant) -> bool:
+    """Return whether the tasks of a deployer with this grant would have no node to run on."""
     from swarmpy.client import NodeFilter
 
     if grant.role is not Role.DEPLOYER or ExceptionKind.MANAGERS in grant.allow:
-        return grant
-    if session.run(lambda client: client.nodes.list(NodeFilter(roles=(NodeRole.WORKER,)))):
-        return grant
-    session.warn(
-        f"Warning: adding `--allow {ExceptionKind.MANAGERS}`, because the swarm has no workers. A task that escapes "
-        "its container on a manager controls the swarm. When workers have joined, remove the exception with "
-        f"`--allow-rm {ExceptionKind.MANAGERS}`."
-    )
+        return False
+    return not await client.nodes.list(NodeFilter(roles=(NodeRole.WORKER,)))
+
+
+def allow_managers(grant: Grant) -> Grant:
     return replace(grant, allow=(*grant.allow, ExceptionKind.MANAGERS.value))
 
 
@@ -153,12 +168,18 @@ def parse_ttl_s(text: str) -> float:
 
 def warn_if_port_is_off(session: Session, cluster: Cluster) -> None:
     if not cluster.spec.access.port:
-        session.warn("Warning: the user port is off; open it with `swarmpy swarm update --user-port PORT`")
+        session.warn(f"Warning: {_PORT_IS_OFF}")
 
 
 def warn_if_rotating(session: Session, cluster: Cluster) -> None:
     if cluster.root_ca.next is not None:
-        session.warn("Warning: the root CA is being rotated, and this credential stops working when that finishes")
+        session.warn(f"Warning: {_ROOT_IS_ROTATING}")
+
+
+def credential_warnings(cluster: Cluster) -> list[str]:
+    """Return the reasons why a new credential would not work, now or soon."""
+    applies = {_ROOT_IS_ROTATING: cluster.root_ca.next is not None, _PORT_IS_OFF: not cluster.spec.access.port}
+    return [warning for warning, is_true in applies.items() if is_true]
 
 
 def format_grant(grant: Grant) -> str:

@@ -66,10 +66,12 @@ class PaginatedList(Generic[T]):
 class PageContext:
     """One rendering of a URL: its parameters, and read access to the cluster's state."""
 
-    def __init__(self, state: ClusterState, url: URL) -> None:
+    def __init__(self, state: ClusterState, url: URL, *, is_live: bool = False) -> None:
         self._state = state
         self._queries: list[CachedQueryResult[Any]] = []
         self.url = url
+        self.is_live = is_live
+        """Whether the page goes over the WebSocket. Only then may it have environment values: see `auth.py`."""
         self.mirror = state.mirror
         self.now = state.clock.now()
         self.text = self.parameter("q").strip()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from swarmpy.client import Client
@@ -9,7 +10,7 @@ from swarmpy.dashboard.charts import usage_charts
 from swarmpy.dashboard.pages.base import Page, PageContext, by_name, find, sort_key
 from swarmpy.dashboard.status import node_badge, node_role, task_badge
 from swarmpy.model.node import Node
-from swarmpy.model.stats import NodeStats
+from swarmpy.model.stats import NodeStats, Usage
 from swarmpy.model.task import Task
 
 NODES_PER_PAGE: Final = 24
@@ -60,17 +61,29 @@ def node_list(view: PageContext) -> Page:
     return Page("nodes.html", "Nodes", values)
 
 
+def _task_usage(view: PageContext, tasks: Sequence[Task]) -> dict[str, Usage]:
+    """Return the usage of tasks by id. The leader reports it by service."""
+    service_ids = frozenset(task.service_id for task in tasks if task.service_id in view.mirror.services)
+
+    async def fetch(client: Client) -> dict[str, Usage]:
+        return {one.id: one.usage for service_id in service_ids for one in await client.stats.tasks(service_id)}
+
+    return view.query(("task usage", service_ids), fetch).value or {}
+
+
 def node_detail(view: PageContext, ref: str) -> Page:
     node = find(view.mirror.nodes, "node", ref)
     history = view.query(("node history", node.id), lambda client: client.stats.history(node=node.id))
     load = node_load(view, node)
+    tasks = view.paginate(load.tasks)
     # A machine that has rejoined is listed twice under one name.
     is_unique = sum(one.name == node.name for one in view.mirror.nodes.values()) == 1
     values = {
         "node": node,
         "ref": node.name if node.name and is_unique else node.id,
         "load": load,
-        "tasks": view.paginate(load.tasks),
+        "tasks": tasks,
+        "task_usage": _task_usage(view, tasks.rows),
         "stats": node_stats(view),
         "issues": view.issues_of(node.id),
         "history": history,

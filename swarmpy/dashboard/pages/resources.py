@@ -7,13 +7,15 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from swarmpy.client import Client
+from swarmpy.dashboard.links import route_url
 from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.pages.base import PAGE_SIZE, Page, PageContext, by_name, find, sort_key
+from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.status import Badge, BadgeColor
 from swarmpy.model.backup import BackupState
-from swarmpy.model.route_status import CertificateState
+from swarmpy.model.route_status import CertificateState, RouteListing
 from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.stats import RouteStats
 from swarmpy.model.volume_transfer import VolumeTransfer
@@ -89,6 +91,7 @@ def config_detail(view: PageContext, ref: str) -> Page:
     values = {
         "config": config,
         "content": content,
+        "is_hidden": not view.may("operator", config.spec.labels.get(STACK_LABEL, "")),
         "size_bytes": len(data),
         "text": None if b"\0" in data else data[:MAX_CONFIG_BYTES_SHOWN].decode(errors="replace"),
         "is_truncated": len(data) > MAX_CONFIG_BYTES_SHOWN,
@@ -144,8 +147,12 @@ async def _fetch_route_stats(client: Client) -> dict[str, RouteStats]:
     return {route.address: route for service in await client.stats.services() for route in service.routes}
 
 
+def route_listing(view: PageContext) -> CachedQueryResult[RouteListing]:
+    return view.query("routes", lambda client: client.routes.list(), follows_store=True)
+
+
 def route_list(view: PageContext) -> Page:
-    listing = view.query("routes", lambda client: client.routes.list(), follows_store=True)
+    listing = route_listing(view)
     routes = listing.value.routes if listing.value else ()
     shown = view.paginate([one for one in routes if view.matches(one.spec.address, one.service_name, *one.spec.hosts)])
     stats = view.query("route stats", _fetch_route_stats).value or {}
@@ -154,6 +161,7 @@ def route_list(view: PageContext) -> Page:
         "stats": stats,
         "shown": shown,
         "tones": _CERTIFICATE_TONES,
+        "route_url": route_url,
         "format_options": format_options,
     }
     return Page("routes.html", "Routes", values)

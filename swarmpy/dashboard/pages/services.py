@@ -9,8 +9,11 @@ from typing import Any, Final, NamedTuple
 from swarmpy.client import Client
 from swarmpy.client.release_reports import release_lines
 from swarmpy.dashboard.charts import usage_charts
+from swarmpy.dashboard.links import port_urls, route_url
 from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, by_name, find, sort_key
+from swarmpy.dashboard.pages.resources import route_listing
+from swarmpy.dashboard.service_forms import SETTINGS, environment_text
 from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import Badge, service_badge, stack_badge, update_badge, update_controls
 from swarmpy.model.release_progress import failed_hook, is_retired, promotion_time
@@ -22,7 +25,7 @@ from swarmpy.model.stats import Usage
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import TaskCounts
 
-TABS: Final = ("tasks", "metrics", "logs", "terminal", "placement", "history", "configuration")
+TABS: Final = ("tasks", "metrics", "logs", "terminal", "environment", "configuration", "placement", "history")
 TAB_ROLES: Final = {"logs": "operator", "terminal": "deployer"}
 MAX_TASK_CHOICES: Final = 200
 
@@ -140,6 +143,8 @@ def service_detail(view: PageContext, ref: str) -> Page:
         "failed_hook": failed_hook(service),
         "updated": sum(task.is_endpoint and task.spec_version == service.spec_version for task in tasks),
         "rollback": previous and spec_changes(service.spec, keep_restrictions(service.spec, previous)),
+        "addresses": _addresses(view, service),
+        "may_edit": view.is_live and view.may("deployer", service.stack),
         "tabs": tabs,
         "tab": tab,
         "selected": selected,
@@ -147,6 +152,14 @@ def service_detail(view: PageContext, ref: str) -> Page:
     }
     logs = LogRequest(service.id, selected.id if selected else "", view.text) if tab == "logs" else None
     return Page("service.html", service.name, values, logs=logs)
+
+
+def _addresses(view: PageContext, service: Service) -> dict[str, str]:
+    """Return the URLs of a service's routes and published ports, by label. A wildcard route has an empty one."""
+    listing = route_listing(view).value if service.spec.routes else None
+    routes = {one.address: route_url(one, listing.settings) if listing else "" for one in service.spec.routes}
+    ports = port_urls(service, view.mirror.nodes.values())
+    return routes | {url.removeprefix("http://"): url for url in ports}
 
 
 def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]) -> dict[str, Any]:
@@ -169,6 +182,10 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
         case "terminal":
             running = [task for task in tasks if task.is_wanted and task.state is TaskState.RUNNING]
             return {"choices": running[:MAX_TASK_CHOICES]}
+        case "environment":
+            return {"variables": environment_text(service.spec.task.container.env)}
+        case "configuration":
+            return {"settings": SETTINGS}
         case "placement":
             verdicts = view.query(
                 ("explain", service.id), lambda client: client.services.explain(service.id), follows_store=True

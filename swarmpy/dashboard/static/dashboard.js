@@ -107,7 +107,7 @@ const suggest = debounce(async () => {
 document.addEventListener("input", ({ target }) => {
   if (target === searchBox) suggest();
   else if (target.dataset.parameter) applyFilters();
-  else if (target.closest("dialog")) updateCommand(target.form);
+  else if (target.closest("dialog")) showForm(target.form);
 });
 
 document.addEventListener("keydown", (event) => {
@@ -137,8 +137,19 @@ function shellQuote(text) {
 function updateCommand(form) {
   const code = form.querySelector("[data-template]");
   if (!code) return;
-  const { name, value } = form.querySelector(".field input");
-  code.textContent = code.dataset.template.replace(`{${name}}`, () => shellQuote(value));
+  const fields = new FormData(form);
+  code.textContent = code.dataset.template
+    .replace(/\[([^\]{]*\{(\w+)\})\]/g, (_, part, name) => (fields.get(name) ? part : ""))
+    .replace(/\{(\w+)\}/g, (text, name) => (fields.has(name) ? shellQuote(fields.get(name) || name.toUpperCase()) : text));
+}
+
+/** Show the form with the server's panel, such as a preview, or without one. A panel may rename the submit button. */
+function showForm(form, panel = "") {
+  const button = form.querySelector("[type=submit]");
+  patch(form.querySelector(".panel"), panel);
+  button.textContent = form.querySelector("[data-submit]")?.dataset.submit ?? button.dataset.label;
+  form.querySelector(".form-error").textContent = "";
+  updateCommand(form);
 }
 
 function toast(text, tone, duration = TOAST_MS) {
@@ -152,10 +163,9 @@ function toast(text, tone, duration = TOAST_MS) {
 function openDialog(dialog) {
   const form = dialog.querySelector("form");
   form.reset();
-  form.querySelector(".form-error").textContent = "";
-  updateCommand(form);
+  showForm(form);
   dialog.showModal();
-  form.querySelector(".field input")?.select();
+  form.querySelector(":scope > .field input")?.select();
 }
 
 async function post(form) {
@@ -175,12 +185,17 @@ document.addEventListener("submit", async (event) => {
   event.preventDefault();
   const button = dialog.querySelector("[type=submit]");
   button.disabled = true;
-  const { error, message, warnings } = await post(event.target);
+  const { error, message, warnings, panel } = await post(event.target);
   button.disabled = false;
   if (error && dialog.open) {
     dialog.querySelector(".form-error").textContent = error;
+    button.scrollIntoView({ block: "nearest" });
   } else if (error) {
     toast(error, "bad", WARNING_MS);
+  } else if (panel) {
+    if (!dialog.open) dialog.showModal(); // a new token can be shown only now
+    showForm(event.target, panel);
+    [...dialog.querySelectorAll("footer .primary")].find((one) => one.checkVisibility()).focus();
   } else {
     dialog.close();
     toast(message, "good");
@@ -206,11 +221,11 @@ document.addEventListener("click", async ({ target }) => {
   else if ("close" in button.dataset) button.closest("dialog").close();
   else if ("copy" in button.dataset) {
     await navigator.clipboard.writeText(button.previousElementSibling.textContent);
-    toast("Copied the command", "good");
+    toast("Copied", "good");
   }
 });
 
-// On a phone the navigation and the tabs scroll sideways.
-for (const link of document.querySelectorAll("nav [aria-current]")) {
+// On a phone the navigation scrolls sideways.
+for (const link of document.querySelectorAll(".sidebar [aria-current]")) {
   link.parentElement.scrollLeft = link.offsetLeft - innerWidth / 3;
 }

@@ -92,3 +92,8 @@ async def dashboard(client, *, signed_in=True, clock=None, **options):
 async def status(request):
     async with request as response:
         return response.status
+
+
+async def post(http, origin, action, form):
+    async with http.post(f"/actions/{action}", data=form, headers={"Origin": origin}) as response:
+        return await response.json()

@@ -1,9 +1,10 @@
-"""The changes that a user can make from the dashboard. Each returns the messages to show."""
+"""The actions on services and stacks."""
 
 from __future__ import annotations
 
+import hashlib
 import io
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
 
@@ -12,15 +13,15 @@ from msgspec.structs import replace
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.cli.session import Session
 from swarmpy.client import Client, Code, Runtime, ServiceFilter, ServiceSpec, SwarmError
+from swarmpy.dashboard.actions.base import Form, Panel
+from swarmpy.dashboard.service_forms import FlagValue, apply_flags, update_command
+from swarmpy.dashboard.status import update_badge
 from swarmpy.errors import invalid
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import Availability, enum_name
+from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.units import is_whole_number
-
-Form = Mapping[str, str]
-Action = Callable[[Client, str, Form], Awaitable[list[str]]]
 
 MAX_NUMBER: Final = 2**31 - 1
 MAX_REVISION: Final = 2**63 - 1
@@ -81,6 +82,41 @@ def _changed_since_opened(what: str) -> SwarmError:
     return SwarmError(Code.OUT_OF_SEQUENCE, f"{what} has changed since this dialog opened: close it and try again")
 
 
+async def edit(
+    to_flags: Callable[[ServiceSpec, Form], Iterable[FlagValue]], client: Client, service_id: str, form: Form
+) -> list[str] | Panel:
+    """Return a preview of the form's change. Apply it if the form has the digest of a preview of that very change."""
+    service = await _unchanged_service(client, service_id, form)
+    flags = list(to_flags(service.spec, form))
+    spec, command = apply_flags(service.spec, flags), update_command(service.name, flags)
+    if not (changes := diff_specs(service.spec, spec, networks={})):
+        raise invalid("nothing has changed")
+    digest = hashlib.sha256(command.encode()).hexdigest()
+    if form.get("reviewed") == digest:
+        written = await client.services.update(service, spec)
+        return [f"Updating {service.name}", *written.warnings]
+    check = await client.services.check(spec)
+    if check.refusals:
+        raise SwarmError(Code.PERMISSION_DENIED, "\n".join(f"not allowed: {one.message}" for one in check.refusals))
+    warnings = list(check.warnings)
+    if service.stack:
+        warnings.append(f"The next deploy of the stack {service.stack} undoes this, unless you also change its file.")
+    if update_badge(service):
+        warnings.append("An update of this service has not finished. This change builds on its new version.")
+    values = {"changes": changes, "effect": _effect(service.spec, spec), "warnings": warnings}
+    return Panel("panels/preview.html", values | {"command": command, "digest": digest})
+
+
+def _effect(old: ServiceSpec, new: ServiceSpec) -> str:
+    if new.mode.kind.is_job:
+        return "The job's next run uses this." if new.mode.schedule else "The job may run again."
+    if replaces_tasks(old, new):
+        return "The tasks are replaced according to the update policy. You can roll back afterwards."
+    if old.task.placement != new.task.placement:
+        return "Only tasks on nodes that no longer match are replaced."
+    return "The tasks keep running."
+
+
 async def roll_back(client: Client, service_id: str, form: Form) -> list[str]:
     service = await _unchanged_service(client, service_id, form)
     written = await client.services.rollback(service)
@@ -118,44 +154,3 @@ async def control_update(action: ReleaseAction, client: Client, service_id: str,
     }[action]
     await request(service.id)
     return [f"{verb} the update of {service.name}"]
-
-
-async def set_availability(availability: Availability, client: Client, node_id: str, form: Form) -> list[str]:
-    node = await client.nodes.get(node_id)
-    spec = replace(node.spec, availability=availability)
-    warnings = await client.nodes.impact(node.id, spec)
-    await client.nodes.update(node, spec)
-    return [f"{'Draining' if availability is Availability.DRAIN else 'Activated'} {node.name}", *warnings]
-
-
-async def remove_user(client: Client, user_id: str, form: Form) -> list[str]:
-    user = await client.users.get(user_id)
-    await client.users.remove(user.id)
-    return [f"Removed {user.name}"]
-
-
-async def revoke_token(client: Client, token_id: str, form: Form) -> list[str]:
-    await client.tokens.revoke(token_id)
-    return ["Revoked the token"]
-
-
-def build_actions(environ: Mapping[str, str] | None) -> dict[str, Action]:
-    """Return the actions by their name in URLs.
-
-    Args:
-        environ: locates the user's registry logins. With None no registry is contacted, since the users of a shared
-            dashboard must not make it connect to hosts of their choice.
-    """
-    return {
-        "scale": scale,
-        "restart": restart,
-        "image": partial(change_image, environ),
-        "rollback": roll_back,
-        "restore": restore,
-        "rollback-stack": roll_back_stack,
-        **{enum_name(action): partial(control_update, action) for action in ReleaseAction if action},
-        "remove-user": remove_user,
-        "revoke": revoke_token,
-        "drain": partial(set_availability, Availability.DRAIN),
-        "activate": partial(set_availability, Availability.ACTIVE),
-    }

@@ -1,0 +1,48 @@
+"""The actions on users and tokens."""
+
+from __future__ import annotations
+
+from swarmpy.cli.access import grants as flags
+from swarmpy.client import Client
+from swarmpy.dashboard.actions.base import Form, Panel, text_of, words_of
+from swarmpy.errors import invalid
+from swarmpy.model.access import Grant, Role
+
+
+async def _grants(client: Client, form: Form) -> tuple[list[Grant], list[str]]:
+    """Return the grant that the form describes, if any, and the warnings about it."""
+    role, allow = text_of(form, "role"), text_of(form, "allow")
+    if role not in ("", *Role):
+        raise invalid(f"the role must be one of {', '.join(Role)}")
+    requested = flags.parse_grants(role or None, words_of(form, "stack"), flags.GrantChange([allow] if allow else []))
+    if requested and await flags.needs_managers(client, requested[0]):
+        return [flags.allow_managers(requested[0])], [flags.MANAGERS_WARNING]
+    return list(requested), []
+
+
+async def create_token(client: Client, _: str, form: Form) -> Panel:
+    user, ttl_s = text_of(form, "user"), flags.parse_ttl_s(text_of(form, "ttl"))
+    grants, warnings = await _grants(client, form)
+    if bool(user) == bool(grants):
+        raise invalid("choose either a user, or a role and its stacks")
+    cluster = (await client.cluster.get()).cluster
+    created = await client.tokens.create(text_of(form, "name"), user=user, grants=grants, ttl_s=ttl_s)
+    warnings += flags.credential_warnings(cluster)
+    return Panel("panels/token.html", {"created": created, "warnings": warnings})
+
+
+async def revoke_token(client: Client, token_id: str, form: Form) -> list[str]:
+    await client.tokens.revoke(token_id)
+    return ["Revoked the token"]
+
+
+async def create_user(client: Client, _: str, form: Form) -> list[str]:
+    grants, warnings = await _grants(client, form)
+    user = await client.users.create(text_of(form, "name"), grants)
+    return [f"Created {user.name}, who needs a token to connect", *warnings]
+
+
+async def remove_user(client: Client, user_id: str, form: Form) -> list[str]:
+    user = await client.users.get(user_id)
+    await client.users.remove(user.id)
+    return [f"Removed {user.name}"]

@@ -1,0 +1,30 @@
+"""The input and output of an action."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, NamedTuple
+
+from swarmpy.client import Client
+
+Form = Mapping[str, str]
+
+
+class Panel(NamedTuple):
+    """A template that the dialog shows instead of closing, such as a preview."""
+
+    template: str
+    values: Mapping[str, Any]
+
+
+Action = Callable[[Client, str, Form], Awaitable[list[str] | Panel]]
+"""Acts on the object with an id. A list is the message to show, followed by warnings."""
+
+
+def text_of(form: Form, name: str) -> str:
+    return form.get(name, "").strip()
+
+
+def words_of(form: Form, name: str) -> list[str]:
+    """Return the items of a field that are separated by commas or spaces."""
+    return form.get(name, "").replace(",", " ").split()

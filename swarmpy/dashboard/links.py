@@ -1,0 +1,43 @@
+"""The URLs at which a browser reaches the cluster's applications."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from ipaddress import ip_address
+
+from yarl import URL
+
+from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, Transport
+from swarmpy.model.node import Node
+from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.service import Service
+from swarmpy.model.states import NodeState
+
+
+def route_url(route: RouteSpec, edge: EdgeSpec) -> str:
+    """Return the URL of a route, or "" if it has no single host."""
+    scheme, port = ("http", edge.http_port) if route.tls is TlsMode.OFF else ("https", edge.https_port)
+    try:
+        return "" if "*" in route.host else str(URL.build(scheme=scheme, host=route.host, port=port, path=route.path))
+    except ValueError:
+        return ""
+
+
+def port_urls(service: Service, nodes: Iterable[Node]) -> list[str]:
+    """Return an HTTP URL on a ready node for each TCP port that the load balancer publishes."""
+    any_node = min((node.addr for node in nodes if node.state is NodeState.READY and node.addr), default="")
+    urls = []
+    for port in service.endpoint.ports:
+        if port.published and port.transport is Transport.TCP and port.mode is PublishMode.INGRESS:
+            host = any_node if port.address in ("", WILDCARD_ADDRESS) else port.address
+            if _is_address(host):
+                urls.append(str(URL.build(scheme="http", host=host, port=port.published)))
+    return urls
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return True

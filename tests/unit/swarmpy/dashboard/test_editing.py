@@ -1,0 +1,143 @@
+"""The forms that edit a service, and the one that creates tokens."""
+
+import re
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from swarmpy.client import SwarmError
+from swarmpy.client.service_results import SpecCheck
+from swarmpy.dashboard.service_forms import SETTINGS, apply_flags, environment_flags, environment_text, settings_flags
+from swarmpy.errors import Problem
+from swarmpy.model.access import Grant, Role, Token
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Placement, Resources, ServiceSpec, TaskSpec
+from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, post, returning
+
+
+def with_env(*env):
+    task = TaskSpec(container=ContainerSpec("app:1", args=("sh", "-c", "a\nb"), env=env))
+    return ServiceSpec(name="shop_web", labels={STACK_LABEL: "shop"}, task=task)
+
+
+@given(st.text(st.characters(codec="utf-8")))
+def test_any_value_survives_the_editor(value):
+    spec = with_env(f"A={value}", "UNSET")
+    form = {"variables": environment_text(spec.task.container.env).replace("\n", "\r\n")}
+    assert list(environment_flags(spec, form)) == []
+    assert list(environment_flags(with_env("UNSET"), form)) == [("env-add", f"A={value}")]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("A=1\nB", 'line 2 has no "="'),
+        ("A=1\n\nA=2", "line 3: A is set twice"),
+        ("export A=1", "line 1: write NAME=value"),
+        ("#A=1", "without comments"),
+        ("=1", "line 1: write NAME=value"),
+        ('A="open', "one JSON string"),
+        ('A="\\ud800"', "one JSON string"),
+    ],
+)
+def test_bad_variables_are_explained(text, message):
+    with pytest.raises(SwarmError, match=message):
+        list(environment_flags(with_env(), {"variables": text}))
+
+
+def test_only_edited_settings_change():
+    spec = with_env()
+    limits = Resources(nano_cpus=123_456_789, memory_bytes=2**29 + 1)
+    spec = replace(spec, task=replace(spec.task, limits=limits, placement=Placement(("node.role == worker",))))
+    form = {one.flag: one.read(spec).replace("\n", "") for group in SETTINGS.values() for one in group}
+    assert list(settings_flags(spec, form | {"constraints": "node.role == worker\r\n"})) == []
+
+    edits = {"limit-cpu": "", "reserve-memory": "1g", "constraints": "node.labels.zone==a"}
+    task = replace(
+        spec.task,
+        limits=replace(limits, nano_cpus=0),
+        reservations=Resources(memory_bytes=2**30),
+        placement=Placement(("node.labels.zone==a",)),
+    )
+    assert apply_flags(spec, settings_flags(spec, form | edits)) == replace(spec, task=task)
+
+
+def editable_client(check=None):
+    service, written = Service("s1", with_env("A=hunter2", "B=2"), spec_revision=4), []
+    client = FakeClient(service)
+
+    async def update(before, spec):
+        written.append(spec.task.container.env)
+        return SimpleNamespace(warnings=())
+
+    client.services.get, client.services.update = returning(SimpleNamespace(service=service)), update
+    client.services.check = returning(check or SpecCheck())
+    return client, written
+
+
+async def test_only_the_previewed_change_is_applied():
+    client, written = editable_client()
+    form = {"revision": "4", "variables": "A=<b>\nC=3"}
+    async with dashboard(client) as (http, origin, _):
+        preview = (await post(http, origin, "edit-environment/s1", form))["panel"]
+        assert "<del>hunter2</del>" in preview and "<ins>&lt;b&gt;</ins>" in preview
+        assert "The next deploy of the stack shop undoes this" in preview
+        form["reviewed"] = re.search(r'name="reviewed" value="(\w+)"', preview)[1]
+
+        assert "panel" in await post(http, origin, "edit-environment/s1", form | {"variables": "A=other"})
+        assert "has changed" in (await post(http, origin, "edit-environment/s1", form | {"revision": "3"}))["error"]
+        assert written == []
+        assert (await post(http, origin, "edit-environment/s1", form))["message"] == "Updating shop_web"
+    assert written == [("A=<b>", "C=3")]
+
+
+@pytest.mark.parametrize(
+    ("action", "form", "message"),
+    [
+        ("edit-settings", {"limit-memory": "lots"}, "invalid amount of memory"),
+        ("edit-settings", {"update-order": "random"}, "random"),
+        ("edit-settings", {"env-file": "ignored"}, "nothing has changed"),
+        ("edit-settings", {"limit-cpu": "9"}, "not allowed: too much"),
+        ("edit-environment", {}, "has no variables"),
+        ("edit-environment", {"variables": "A=" + "x" * 2**19}, "larger than 512 KiB"),
+        ("create-token", {"ttl": "soon"}, "invalid duration"),
+        ("create-token", {"ttl": "1d"}, "choose either a user"),
+        ("create-user", {"role": "king"}, "the role must be one of"),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+async def test_bad_form_changes_nothing(action, form, message):
+    client, written = editable_client(SpecCheck((Problem("task.limits", "too much"),)))
+    async with dashboard(client) as (http, origin, _):
+        assert message in (await post(http, origin, f"{action}/s1", {"revision": "4"} | form))["error"]
+    assert written == []
+
+
+async def test_environment_values_need_the_session_key():
+    path = "/services/s1?tab=environment&values=shown"
+    async with dashboard(editable_client()[0]) as (http, origin, _):
+        async with http.get(path) as response:
+            assert "hunter2" not in await response.text()
+        async with http.ws_connect("/live", origin=origin) as socket:
+            await socket.send_str(path)
+            assert "<dd>hunter2</dd>" in (await socket.receive_json())["html"]
+
+
+async def test_token_of_a_deployer_may_use_managers_if_there_are_no_workers():
+    client, requests = FakeClient(), []
+
+    async def create(name, **options):
+        requests.append(options)
+        return SimpleNamespace(token=Token("t1", name), text="the-secret")
+
+    client.tokens, client.nodes.list = SimpleNamespace(create=create), returning([])
+    client.cluster.get = returning(SimpleNamespace(cluster=Cluster("c1")))
+    async with dashboard(client) as (http, origin, _):
+        form = {"name": "ci", "ttl": "1d", "role": "deployer", "stack": "blog, shop"}
+        panel = (await post(http, origin, "create-token/new", form))["panel"]
+    assert requests == [{"user": "", "grants": [Grant(Role.DEPLOYER, ("blog", "shop"), ("managers",))], "ttl_s": 86400}]
+    assert "the-secret" in panel and "has no workers" in panel and "the user port is off" in panel
