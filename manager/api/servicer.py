@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
@@ -46,7 +47,7 @@ from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import RegistryAuth, Service, ServiceVersion
+from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.model.task import Task
@@ -186,7 +187,12 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> pb.CreateServiceResponse:
         spec = from_proto(request.spec, ServiceSpec)
         service, warnings = await self._services.create(
-            spec, checked_request_id(request), _auth(request), request.deploy_id, take_routes=request.take_routes
+            spec,
+            checked_request_id(request),
+            _auth(request),
+            request.deploy_id,
+            take_routes=request.take_routes,
+            source=_source(request),
         )
         return pb.CreateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 
@@ -262,6 +268,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             _auth(request),
             request.deploy_id,
             take_routes=request.take_routes,
+            source=_source(request),
         )
         return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 
@@ -417,6 +424,14 @@ class HealthServicer(node_pb2_grpc.HealthServicer):
 
 def _auth(request: pb.CreateServiceRequest | pb.UpdateServiceRequest) -> RegistryAuth | None:
     return from_proto(request.auth, RegistryAuth) if request.HasField("auth") else None
+
+
+def _source(request: pb.CreateServiceRequest | pb.UpdateServiceRequest) -> SourceRevision | None:
+    if not request.HasField("source"):
+        return None
+    if not re.fullmatch("[0-9a-f]{40}|[0-9a-f]{64}", request.source.commit):
+        raise invalid("the source's commit is not a Git commit: give all of its 40 or 64 hexadecimal digits")
+    return from_proto(request.source, SourceRevision)
 
 
 def _fill_without_data(entry: types.Config | types.Secret, row: Config | Secret) -> None:

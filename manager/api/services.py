@@ -33,7 +33,13 @@ from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.service_checks import check_feature_level, check_ports, resolve_networks, service_warnings
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
-from swarmpy.manager.policy.history import amend_history, archive_version, earlier_versions, version_origin
+from swarmpy.manager.policy.history import (
+    amend_history,
+    archive_version,
+    earlier_versions,
+    inherited_source,
+    version_origin,
+)
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.policy.task_template import find_matching_version
@@ -46,7 +52,7 @@ from swarmpy.model import features
 from swarmpy.model.hook import HookState, hook_job_name, is_hook_job, owner_name
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
-from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, UpdateStatus, version_id
+from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision, UpdateStatus, version_id
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
 from swarmpy.model.task_counts import count_tasks
@@ -76,12 +82,14 @@ class ServicesApi:
         deploy_id: str = "",
         *,
         take_routes: bool = False,
+        source: SourceRevision | None = None,
     ) -> tuple[Service, list[str]]:
         """Store a new service; return it with any warnings.
 
         Args:
             auth: registry credentials for pulling its image.
             take_routes: remove conflicting routes from the other services of its stack, instead of refusing them.
+            source: the Git commit to show in the history.
 
         Raises:
             SwarmError: INVALID_ARGUMENT listing every problem in the spec; ALREADY_EXISTS for its name, a port or
@@ -103,7 +111,7 @@ class ServicesApi:
             wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
             tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
             service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
-            service = msgspec.structs.replace(service, origin=version_origin(tx, current_caller().user))
+            service = msgspec.structs.replace(service, origin=version_origin(tx, current_caller().user, source=source))
             record_deploy(tx, deploy_id, None, service, now_s)
             return tx.create(SERVICES, update_job_runs(tx, service))
 
@@ -120,6 +128,7 @@ class ServicesApi:
         deploy_id: str = "",
         *,
         take_routes: bool = False,
+        source: SourceRevision | None = None,
     ) -> tuple[Service, list[str]]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
 
@@ -127,7 +136,7 @@ class ServicesApi:
             version: the service version that the change is based on.
             auth: registry credentials; None keeps the earlier ones for the image's registry. Changing only these does
                 not replace running tasks.
-            take_routes: as in `create`.
+            take_routes, source: as in `create`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.
@@ -158,7 +167,7 @@ class ServicesApi:
             warnings[:] = update_warnings(service, resolved)
             if take_routes:
                 _release_routes(tx, resolved, deploy_id, now_s)
-            replaced = _replace_spec(tx, service, resolved, auth, now_s)
+            replaced = _replace_spec(tx, service, resolved, auth, now_s, source=source)
             if deploy_id:
                 record_deploy(tx, deploy_id, service, replaced, now_s)
             else:
@@ -339,6 +348,7 @@ def _replace_spec(
     auth: RegistryAuth | None,
     now_s: float,
     restored_from: int = 0,
+    source: SourceRevision | None = None,
 ) -> Service:
     _refuse_hook_job(service.name)
     if spec.name != service.name:
@@ -359,7 +369,9 @@ def _replace_spec(
     if auth is not None:
         update_credentials(tx, service.id, auth)
     if is_retry or task_template(spec) != task_template(service.spec):
-        changed = msgspec.structs.replace(changed, origin=version_origin(tx, current_caller().user, restored_from))
+        source = source or inherited_source(tx, service, spec, restored_from)
+        origin = version_origin(tx, current_caller().user, restored_from, source)
+        changed = msgspec.structs.replace(changed, origin=origin)
         number = service.spec_version + 1
         pull_auth = auth or inherited_credentials(tx, service.id, spec)
         archive_version(tx, service)

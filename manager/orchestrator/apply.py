@@ -12,7 +12,7 @@ from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPrepa
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
-from swarmpy.manager.policy.history import archive_version, version_origin
+from swarmpy.manager.policy.history import archive_version, inherited_source, version_origin
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
 from swarmpy.manager.policy.task_template import find_rollback_version
@@ -147,6 +147,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         created_at=now,
     )
     reason = service.release.rollback_reason if service.release.spec_version == service.spec_version else ""
+    source = inherited_source(tx, service, before, previous.number)
     archive_version(tx, service, rollback_reason=reason or service.update_status.message)
     tx.create(SERVICE_VERSIONS, copy)
     at = next_updated_at(service, now)
@@ -156,7 +157,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         spec=before,
         previous_spec=None,
         spec_version=number,
-        origin=version_origin(tx, restored_from=previous.number),
+        origin=version_origin(tx, restored_from=previous.number, source=source),
         spec_revision=tx.revision,
         updated_at=at,
         update_status=with_note(status, "; ".join(notes)),

@@ -19,9 +19,10 @@ from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VE
 from swarmpy.model.hook import HookState
 from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.release_progress import describe_release, is_rolling_out
-from swarmpy.model.service import Service, VersionOrigin, version_id
+from swarmpy.model.service import Service, SourceRevision, VersionOrigin, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RunState
+from swarmpy.model.swarm_image import is_swarm_image
 
 _MAX_MESSAGE_LENGTH: Final = 500
 _RUN_OUTCOMES: Final = {
@@ -69,6 +70,7 @@ def current_entry(view: StoreView, service: Service) -> HistoryEntry:
         outcome=outcome,
         message=message[:_MAX_MESSAGE_LENGTH],
         pull_auth=template.pull_auth,
+        source=origin.source,
     )
 
 
@@ -126,9 +128,24 @@ def _rewrite_history(tx: Transaction, service_id: str, change: Callable[[Service
             tx.update(SERVICE_HISTORY, msgspec.structs.replace(kept, spec=spec))
 
 
-def version_origin(view: StoreView, user: str = "", restored_from: int = 0) -> VersionOrigin | None:
-    """Return the origin to store with a new version; None while some manager cannot store it."""
-    return VersionOrigin(user=user, restored_from=restored_from) if keeps_history(view) else None
+def version_origin(
+    view: StoreView, user: str = "", restored_from: int = 0, source: SourceRevision | None = None
+) -> VersionOrigin | None:
+    """Return the origin to store with a new version, without what some manager cannot store."""
+    if not keeps_history(view):
+        return None
+    keeps_source = cluster_level(view) >= features.SOURCE_REVISIONS
+    return VersionOrigin(user=user, restored_from=restored_from, source=source if keeps_source else None)
+
+
+def inherited_source(view: StoreView, service: Service, spec: ServiceSpec, restored_from: int) -> SourceRevision | None:
+    """Return the Git commit of a new version that names none: that of the restored version, or of a kept build."""
+    if restored_from:
+        entry = view.get(SERVICE_HISTORY, version_id(service.id, restored_from))
+        return None if entry is None else entry.source
+    image = spec.task.container.image
+    keeps_build = is_swarm_image(image) and image == service.spec.task.container.image
+    return service.origin.source if keeps_build and service.origin is not None else None
 
 
 def _outcome(service: Service) -> tuple[VersionOutcome, str]:

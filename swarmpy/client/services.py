@@ -17,7 +17,7 @@ from swarmpy.client.service_results import ListedService, Rebalanced, ServiceSta
 from swarmpy.errors import Code, Problem, SwarmError, precondition
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.manual_scaling import check_manual_scaling
-from swarmpy.model.service import RegistryAuth, Service
+from swarmpy.model.service import RegistryAuth, Service, SourceRevision
 from swarmpy.model.spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
 from swarmpy.rpc.convert import fill, from_proto, unpack
@@ -61,6 +61,7 @@ class Services:
         timeout_s: float | None = None,
         deploy_id: str = "",
         take_routes: bool = False,
+        source: SourceRevision | None = None,
     ) -> ServiceWriteResult:
         """Create a service.
 
@@ -69,6 +70,7 @@ class Services:
             deploy_id: a name for all changes of one stack deploy, which `rollback_stack` undoes together.
             take_routes: take conflicting routes from other services of the stack in the same step, so that no request
                 finds the host without a route. Managers up to 0.3.0 ignore it.
+            source: the Git commit to show in the history. Managers up to 0.3.0 ignore it.
 
         Raises:
             SwarmError: ALREADY_EXISTS, or INVALID_ARGUMENT listing all problems of the spec.
@@ -79,6 +81,8 @@ class Services:
         fill(request.spec, spec)
         if auth is not None:
             fill(request.auth, auth)
+        if source is not None:
+            fill(request.source, source)
         response = await self._call(self._stub.CreateService, request, timeout_s)
         return ServiceWriteResult(service=from_proto(response.service, Service), warnings=tuple(response.warnings))
 
@@ -91,13 +95,14 @@ class Services:
         timeout_s: float | None = None,
         deploy_id: str = "",
         take_routes: bool = False,
+        source: SourceRevision | None = None,
     ) -> ServiceWriteResult:
         """Replace a service's spec. `service` is the object as last read.
 
         Args:
             auth: registry credentials for pulling the image; None keeps the previous ones.
             deploy_id: as in `create`.
-            take_routes: as in `create`.
+            take_routes, source: as in `create`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
@@ -112,6 +117,8 @@ class Services:
         fill(request.spec, spec)
         if auth is not None:
             fill(request.auth, auth)
+        if source is not None:
+            fill(request.source, source)
         return await self._update(request, timeout_s)
 
     async def rollback(

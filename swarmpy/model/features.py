@@ -136,6 +136,9 @@ CERTIFICATE_RENEWAL: Final = 8
 ROUTE_TAKEOVER: Final = 8
 """Minimum feature level for moving a route between the services of a stack in one transaction."""
 
+SOURCE_REVISIONS: Final = 8
+"""Minimum feature level for recording the Git commit of a service's version."""
+
 UPGRADES: Final = 8
 """Minimum feature level for upgrades that the managers execute."""
 

@@ -4,7 +4,7 @@ import enum
 from typing import Final
 
 from swarmpy.model.base import Model
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.service import RegistryAuth, SourceRevision
 from swarmpy.model.spec import ServiceSpec
 
 MAX_VERSIONS: Final = 10
@@ -36,8 +36,8 @@ class HistoryEntry(Model, frozen=True):
     """One version of a service. `number` is its `spec_version`, and `spec` the last spec that it had.
 
     A row is written when the version is replaced; the entry of the current version is derived from the service.
-    `message` explains an outcome other than COMPLETED. For `user` and `restored_from`, see `VersionOrigin`. `pull_auth`
-    is never returned to users.
+    `message` explains an outcome other than COMPLETED. For `user`, `restored_from` and `source`, see `VersionOrigin`.
+    `pull_auth` is never returned to users.
     """
 
     id: str
@@ -51,6 +51,7 @@ class HistoryEntry(Model, frozen=True):
     message: str = ""
     pull_auth: RegistryAuth | None = None
     version: int = 0
+    source: SourceRevision | None = None
 
 
 class DeployChange(enum.IntEnum):

@@ -83,11 +83,27 @@ class MemberOverride(Model, frozen=True):
     missing: tuple[int, ...] = ()
 
 
+class SourceRevision(Model, frozen=True):
+    """The Git commit that a version was deployed from, as its client reports it. `is_dirty`: there were changes."""
+
+    commit: str
+    is_dirty: bool = False
+
+    @property
+    def full(self) -> str:
+        return f"{self.commit}-dirty" if self.is_dirty else self.commit
+
+    @property
+    def short(self) -> str:
+        return self.full.replace(self.commit, self.commit[:7])
+
+
 class VersionOrigin(Model, frozen=True):
     """Who created a service's current version; empty if the managers did. A rollback sets `restored_from`."""
 
     user: str = ""
     restored_from: int = 0
+    source: SourceRevision | None = None
 
 
 class Service(Model, frozen=True):

@@ -52,9 +52,10 @@ class Cluster:
         request = getattr(pb, f"{method}Request")(request_id=self.api.new_id(), **fields)
         return await getattr(self.api.servicer, method)(request, None)
 
-    async def apply(self, *specs, deploy_id="", status=COMPLETED, auth=None):
+    async def apply(self, *specs, deploy_id="", status=COMPLETED, auth=None, source=None):
         for one in specs:
             fields = {"spec": to_proto(one), "deploy_id": deploy_id, "auth": auth and to_proto(auth)}
+            fields["source"] = source and to_proto(source)
             if self.view().count(SERVICES, "name", one.name):
                 old = self.get(one.name)
                 await self.call("UpdateService", service_id=old.id, version=old.version, **fields)

@@ -940,6 +940,7 @@ class CreateServiceRequest(_message.Message):
     AUTH_FIELD_NUMBER: _builtins.int
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
     TAKE_ROUTES_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     deploy_id: _builtins.str
     """the same for all changes of one stack deploy, which RollbackStack undoes together"""
@@ -951,6 +952,10 @@ class CreateServiceRequest(_message.Message):
     def auth(self) -> _types_pb2.RegistryAuth:
         """registry credentials for pulling the image"""
 
+    @_builtins.property
+    def source(self) -> _types_pb2.SourceRevision:
+        """the Git commit to show in the history"""
+
     def __init__(
         self,
         *,
@@ -959,10 +964,11 @@ class CreateServiceRequest(_message.Message):
         auth: _types_pb2.RegistryAuth | None = ...,
         deploy_id: _builtins.str = ...,
         take_routes: _builtins.bool = ...,
+        source: _types_pb2.SourceRevision | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "spec", b"spec", "take_routes", b"take_routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1601,6 +1607,7 @@ class UpdateServiceRequest(_message.Message):
     AUTH_FIELD_NUMBER: _builtins.int
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
     TAKE_ROUTES_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
     version: _builtins.int
@@ -1616,6 +1623,10 @@ class UpdateServiceRequest(_message.Message):
     def auth(self) -> _types_pb2.RegistryAuth:
         """unset: keep the stored credentials for the image's registry"""
 
+    @_builtins.property
+    def source(self) -> _types_pb2.SourceRevision:
+        """as in CreateServiceRequest"""
+
     def __init__(
         self,
         *,
@@ -1627,10 +1638,11 @@ class UpdateServiceRequest(_message.Message):
         auth: _types_pb2.RegistryAuth | None = ...,
         deploy_id: _builtins.str = ...,
         take_routes: _builtins.bool = ...,
+        source: _types_pb2.SourceRevision | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2610,22 +2610,48 @@ class HookRun(_message.Message):
 Global___HookRun: _TypeAlias = HookRun  # noqa: Y015
 
 @_typing.final
+class SourceRevision(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COMMIT_FIELD_NUMBER: _builtins.int
+    IS_DIRTY_FIELD_NUMBER: _builtins.int
+    commit: _builtins.str
+    is_dirty: _builtins.bool
+    def __init__(
+        self,
+        *,
+        commit: _builtins.str = ...,
+        is_dirty: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "is_dirty", b"is_dirty"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceRevision: _TypeAlias = SourceRevision  # noqa: Y015
+
+@_typing.final
 class VersionOrigin(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     USER_FIELD_NUMBER: _builtins.int
     RESTORED_FROM_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     restored_from: _builtins.int
+    @_builtins.property
+    def source(self) -> Global___SourceRevision: ...
     def __init__(
         self,
         *,
         user: _builtins.str = ...,
         restored_from: _builtins.int = ...,
+        source: Global___SourceRevision | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["restored_from", b"restored_from", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restored_from", b"restored_from", "source", b"source", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2646,6 +2672,7 @@ class HistoryEntry(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     PULL_AUTH_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     number: _builtins.int
@@ -2661,6 +2688,8 @@ class HistoryEntry(_message.Message):
     def pull_auth(self) -> Global___RegistryAuth:
         """never set in responses"""
 
+    @_builtins.property
+    def source(self) -> Global___SourceRevision: ...
     def __init__(
         self,
         *,
@@ -2675,10 +2704,11 @@ class HistoryEntry(_message.Message):
         message: _builtins.str = ...,
         pull_auth: Global___RegistryAuth | None = ...,
         version: _builtins.int = ...,
+        source: Global___SourceRevision | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "id", b"id", "message", b"message", "number", b"number", "outcome", b"outcome", "pull_auth", b"pull_auth", "restored_from", b"restored_from", "service_id", b"service_id", "spec", b"spec", "user", b"user", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "id", b"id", "message", b"message", "number", b"number", "outcome", b"outcome", "pull_auth", b"pull_auth", "restored_from", b"restored_from", "service_id", b"service_id", "source", b"source", "spec", b"spec", "user", b"user", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

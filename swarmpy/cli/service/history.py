@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -11,18 +11,16 @@ from swarmpy.cli.output.summaries import image_or_command, image_or_command_head
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.history import HistoryEntry, VersionOutcome
+from swarmpy.model.service import SourceRevision
 from swarmpy.model.states import enum_name
 from swarmpy.units import human_duration
-
-if TYPE_CHECKING:
-    pass
 
 _VERSION: Final = click.IntRange(min=1)
 
 
 @click.command()
 @list_options
-@click.option("--no-trunc", is_flag=True, help="Do not truncate images and commands.")
+@click.option("--no-trunc", is_flag=True, help="Do not truncate images, commands and commits.")
 @click.argument("ref", metavar="SERVICE")
 @click.pass_obj
 def history(session: Session, ref: str, format_: str, quiet: bool, no_trunc: bool) -> None:
@@ -33,6 +31,7 @@ def history(session: Session, ref: str, format_: str, quiet: bool, no_trunc: boo
         "CREATED": "CreatedSince",
         "USER": "User",
         image_or_command_header(entry.spec.task for entry in entries): "Image",
+        **({"COMMIT": "Commit"} if any(entry.source for entry in entries) else {}),
         "OUTCOME": "Outcome",
         "DETAILS": "Details",
     }
@@ -50,10 +49,17 @@ def _row(entry: HistoryEntry, now_s: float, *, no_trunc: bool) -> dict[str, Any]
         "CreatedSince": f"{human_duration(now_s - entry.created_at)} ago",
         "User": entry.user,
         "Image": image_or_command(entry.spec.task, no_trunc=no_trunc),
+        "Commit": _commit(entry.source, no_trunc=no_trunc),
         # The first version has no rollout, so nothing is known about its health.
         "Outcome": "created" if is_creation else enum_name(entry.outcome).replace("-", " "),
         "Details": "; ".join(filter(None, (restored, entry.message))),
     }
+
+
+def _commit(source: SourceRevision | None, *, no_trunc: bool) -> str:
+    if source is None:
+        return ""
+    return source.full if no_trunc else source.short
 
 
 @click.command()

@@ -15,7 +15,7 @@ from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseAction
-from swarmpy.model.service import RegistryAuth, UpdateStatus
+from swarmpy.model.service import RegistryAuth, SourceRevision, UpdateStatus
 from swarmpy.model.spec import (
     FileReference,
     ServiceMode,
@@ -53,6 +53,25 @@ async def test_history_is_bounded_in_bytes_and_the_largest_specs_can_still_be_up
         assert [entry.number for entry in await c.history()] == [5, 4, 3]
         await c.apply(large(6, 395), large(7, 395), deploy_id="b")
         assert [entry.number for entry in await c.history()] == [7, 5, 4]
+
+
+async def test_a_version_has_its_git_commit_and_a_rollback_restores_it():
+    first, second = SourceRevision(commit="a" * 40), SourceRevision(commit="b" * 40, is_dirty=True)
+    async with cluster() as c:
+        await c.apply(spec("app:1"), source=first)
+        await c.apply(spec("app:2"), source=second)
+        await c.apply(spec("app:3"))
+        await c.roll_back(1)
+        assert [entry.source for entry in await c.history()] == [first, None, second, first]
+        error = await expect_error(c.apply(spec("app:4"), source=SourceRevision(commit="main")))
+        assert error.code is Code.INVALID_ARGUMENT
+    assert (first.short, second.short) == ("aaaaaaa", "bbbbbbb-dirty")
+
+
+async def test_the_git_commit_is_dropped_while_a_manager_cannot_store_it():
+    async with cluster(features.SOURCE_REVISIONS - 1) as c:
+        await c.apply(spec("app:1"), source=SourceRevision(commit="a" * 40))
+        assert c.get().origin.source is None
 
 
 async def test_outcomes():
