@@ -19,6 +19,8 @@ OCI_MANIFEST: Final = "application/vnd.oci.image.manifest.v1+json"
 OCI_INDEX: Final = "application/vnd.oci.image.index.v1+json"
 OCI_CONFIG: Final = "application/vnd.oci.image.config.v1+json"
 OCI_LAYER: Final = "application/vnd.oci.image.layer.v1.tar"
+OCI_LAYER_GZIP: Final = f"{OCI_LAYER}+gzip"
+DOCKER_LAYER_GZIP: Final = "application/vnd.docker.image.rootfs.diff.tar.gzip"
 DOCKER_MANIFEST: Final = "application/vnd.docker.distribution.manifest.v2+json"
 DOCKER_INDEX: Final = "application/vnd.docker.distribution.manifest.list.v2+json"
 DOCKER_CONFIG: Final = "application/vnd.docker.container.image.v1+json"
@@ -28,13 +30,13 @@ INDEXES: Final = frozenset({OCI_INDEX, DOCKER_INDEX})
 ACCEPT: Final = ", ".join([OCI_INDEX, DOCKER_INDEX, OCI_MANIFEST, DOCKER_MANIFEST, "*/*;q=0.1"])
 LAYERS: Final = {
     OCI_LAYER: "",
-    f"{OCI_LAYER}+gzip": "gzip",
+    OCI_LAYER_GZIP: "gzip",
     f"{OCI_LAYER}+zstd": "zstd",
     "application/vnd.oci.image.layer.nondistributable.v1.tar": "",
     "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip": "gzip",
     "application/vnd.oci.image.layer.nondistributable.v1.tar+zstd": "zstd",
     "application/vnd.docker.image.rootfs.diff.tar": "",
-    "application/vnd.docker.image.rootfs.diff.tar.gzip": "gzip",
+    DOCKER_LAYER_GZIP: "gzip",
     "application/vnd.docker.image.rootfs.diff.tar.zstd": "zstd",
     "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip": "gzip",
 }
@@ -99,6 +101,17 @@ class _ManifestTypeFields(msgspec.Struct, frozen=True, rename="camel"):
 
 def digest_of(data: bytes, algorithm: str = "sha256") -> str:
     return f"{algorithm}:{hashlib.new(algorithm, data).hexdigest()}"
+
+
+def gzip_layer_type(manifest_type: str) -> str:
+    """Return the media type of a gzipped layer in a manifest of the given type."""
+    return DOCKER_LAYER_GZIP if manifest_type == DOCKER_MANIFEST else OCI_LAYER_GZIP
+
+
+def oci_layer_type(media_type: str) -> str:
+    """Return the OCI media type of a layer that is compressed like one of `media_type`, a key of `LAYERS`."""
+    compression = LAYERS[media_type]
+    return f"{OCI_LAYER}+{compression}" if compression else OCI_LAYER
 
 
 def media_type_of(raw: bytes, content_type: str, where: str) -> str:

@@ -270,6 +270,27 @@ async def test_push_and_pull_with_debian_registry(
 
 
 @pytest.mark.needs("docker-registry")
+@pytest.mark.parametrize("docker", [False, True])
+async def test_push_compresses_uncompressed_layers(
+    parts: ImageComponents, client: ContainerdConnection, tmp_path: Path, docker: bool
+) -> None:
+    builder = ImageBuilder(docker=docker).layer([Entry("a", bytes(3 << 20))], "none").layer([Entry("b", b"1")])
+    write_layout_tar(tmp_path / "in.tar", {"web:1": builder.build()})
+    (image,) = await parts.importer.load(tmp_path / "in.tar")
+    with DockerRegistry() as registry:
+        name = f"{registry.host}/web:1"
+        await parts.catalog.tag("web:1", name)
+        digest = await parts.pusher.push(name)
+        assert await parts.pusher.push(name) == digest != image.manifest_digest
+        assert (await parts.catalog.find(f"{registry.host}/web@{digest}")).id == image.config_digest
+        await parts.catalog.remove(image.config_digest, force=True)
+        assert await client.content.list() == ()
+        pulled = await room(client).images.ensure(name)
+    assert (pulled.manifest_digest, pulled.config_digest) == (digest, image.config_digest)
+    assert pulled.size_bytes < 10_000
+
+
+@pytest.mark.needs("docker-registry")
 async def test_image_pushed_with_plain_http_requests_is_pulled(parts: ImageComponents) -> None:
     built = index(busybox_image(docker=True), ImageBuilder().build(platform="linux/s390x"))
     with DockerRegistry() as registry:

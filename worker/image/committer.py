@@ -13,11 +13,10 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.ids import short_id
 from swarmpy.model.image import NAMELESS
-from swarmpy.registry.manifests import DOCKER_MANIFEST, OCI_MANIFEST, Descriptor, Manifest, decode, digest_of
+from swarmpy.registry.manifests import OCI_MANIFEST, Descriptor, Manifest, decode, digest_of, gzip_layer_type
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import parse_reference
 from swarmpy.worker.containerd.client import ContainerdConnection
-from swarmpy.worker.containerd.types import LAYER_GZIP
 from swarmpy.worker.image.catalog import parse_new_name
 from swarmpy.worker.image.commit_config import CommitSettings, build_commit_config
 from swarmpy.worker.image.holds import suppress_cleanup_errors, with_lease
@@ -26,7 +25,6 @@ from swarmpy.worker.image.local import ImageManifestAndConfig, check_config
 from swarmpy.worker.image.types import Image, classify_error, manifest_labels
 
 UNCOMPRESSED_LABEL: Final = "containerd.io/uncompressed"
-DOCKER_LAYER_GZIP: Final = "application/vnd.docker.image.rootfs.diff.tar.gzip"
 PauseContainer = Callable[[], AbstractAsyncContextManager[None]]
 
 
@@ -102,8 +100,7 @@ class ContainerCommitter:
             with suppress_cleanup_errors(parent):
                 await snapshots.remove(parent)
         diff_id = (await client.content.info(diff.digest)).labels[UNCOMPRESSED_LABEL]
-        kind = DOCKER_LAYER_GZIP if manifest.media_type == DOCKER_MANIFEST else LAYER_GZIP
-        return Descriptor(kind, diff.digest, diff.size_bytes), diff_id
+        return Descriptor(gzip_layer_type(manifest.media_type), diff.digest, diff.size_bytes), diff_id
 
     def _build_documents(
         self, parent: Manifest, layer: Descriptor, raw_config: bytes, description: str

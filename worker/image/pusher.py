@@ -1,4 +1,4 @@
-"""Image push: upload the missing layers and the config with limited concurrency, then the manifest."""
+"""Image push: compress the layers, upload the missing layers and the config, then the manifest."""
 
 from __future__ import annotations
 
@@ -16,9 +16,19 @@ from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.registry.upload import Uploader
 from swarmpy.worker.containerd.client import ContainerdConnection
+from swarmpy.worker.containerd.types import ImageRecord
+from swarmpy.worker.image.compressor import compress_image, has_uncompressed_layers
 from swarmpy.worker.image.exporter import Exporter, image_blobs
+from swarmpy.worker.image.holds import with_lease
 from swarmpy.worker.image.local import ImageManifestAndConfig
-from swarmpy.worker.image.types import SOURCE_LABEL, ProgressCallback, PullEvent, PullStage, source_labels
+from swarmpy.worker.image.types import (
+    SOURCE_LABEL,
+    ProgressCallback,
+    PullEvent,
+    PullStage,
+    source_labels,
+    to_containerd_descriptor,
+)
 
 
 class Pusher:
@@ -40,11 +50,14 @@ class Pusher:
         self._clock = clock
         self._rng = rng
         self._retry_policy = retry_policy
+        self._compression_lock = asyncio.Lock()
 
     async def push(
         self, reference: str, *, auth: Credentials | None = None, watch: ProgressCallback | None = None
     ) -> str:
         """Push an image to the registry in its name, and return the pushed manifest's digest.
+
+        That differs from the local manifest's if layers had to be compressed.
 
         Raises:
             SwarmError: NOT_FOUND if there is no such image; registry errors.
@@ -52,7 +65,16 @@ class Pusher:
         name = parse_reference(reference)
         _, documents = await self._exporter.find(str(name))
         with self._exporter.hold([documents]):
-            return await self._push(name, documents, auth, watch)
+            # A name with a digest promises that manifest, so it is pushed as it is.
+            if name.digest or not has_uncompressed_layers(documents):
+                return await self._push(name, documents, auth, watch)
+            lease = f"swarmpy-push-{documents.chosen.digest}"
+            async with self._compression_lock, with_lease(self._client, lease, self._clock) as (_, client):
+                compressed = await compress_image(client, documents)
+                # The image is known by the digest that the registry will have, as after a pull.
+                exact = name.with_digest(compressed.target.digest)
+                await client.images.put(ImageRecord(str(exact), to_containerd_descriptor(compressed.target)))
+            return await self._push(name, compressed, auth, watch)
 
     async def _push(
         self,

@@ -13,7 +13,7 @@ from typing import Final
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.registry.manifests import LAYERS, OCI_LAYER, Descriptor
+from swarmpy.registry.manifests import Descriptor, oci_layer_type
 from swarmpy.units import human_bytes
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
@@ -120,9 +120,7 @@ class LayerUnpacker:
     async def _apply(
         self, job: _LayerUnpackJob, key: str, mounts: tuple[containerd.Mount, ...]
     ) -> containerd.Descriptor:
-        compression = LAYERS[job.layer.media_type]
-        kind = OCI_LAYER + (f"+{compression}" if compression else "")
-        layer = containerd.Descriptor(kind, job.layer.digest, job.layer.size)
+        layer = containerd.Descriptor(oci_layer_type(job.layer.media_type), job.layer.digest, job.layer.size)
         with unwrap_exception_group():
             async with asyncio.TaskGroup() as group:
                 guard = group.create_task(self._enforce_size_limit(job, key))
