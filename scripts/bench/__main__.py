@@ -27,6 +27,7 @@ HELPER_MODULES: Final = frozenset(
     {
         "__init__",
         "__main__",
+        "application",
         "bare_worker",
         "cluster",
         "dockers",
@@ -46,6 +47,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "archive": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "autoscaling": {"busybox": "busybox-static", "haproxy": "haproxy"},
     "backup": {"busybox": "busybox-static", "restic": "restic"},
+    "build": {"busybox": "busybox-static", "buildah": "buildah"},
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
     "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},

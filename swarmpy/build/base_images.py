@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.build.buildah import Buildah
+from swarmpy.build.export import add_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.manifests import digest_of
 from swarmpy.registry.reference import parse_reference
@@ -18,6 +19,7 @@ from swarmpy.registry.reference import parse_reference
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.images import ImageDetail
+    from swarmpy.model.image import ImageLayer
     from swarmpy.model.service import RegistryAuth
 
 CredentialsProvider = Callable[[str], Awaitable["RegistryAuth | None"]]
@@ -34,6 +36,9 @@ class BaseImageProvider:
     ) -> None:
         self.have_triggers = False
         """Whether a base has ONBUILD instructions, which may name further images."""
+        self.layers: list[ImageLayer] = []
+        """The layers of the provided images, which the node has."""
+        self._client = client
         self._images = client.images
         self._buildah = buildah
         self._credentials = credentials
@@ -44,6 +49,7 @@ class BaseImageProvider:
         """Copy an image for `platform` into buildah's storage, under its own name or `alias`."""
         source, found = await self._find(name, platform)
         self.have_triggers |= bool((json.loads(found.config).get("config") or {}).get("OnBuild"))
+        self.layers += found.layers
         config = with_full_history(found.config, len(found.layers))
         local_name = alias or str(parse_reference(name))
         if await self._buildah_id(local_name) == digest_of(config).removeprefix("sha256:"):
@@ -61,23 +67,15 @@ class BaseImageProvider:
     async def _find(self, name: str, platform: str) -> tuple[str, ImageDetail]:
         """Return a local name and the details of an image for `platform`, pulling it if necessary."""
         source = str(parse_reference(name))  # with a tag: `save` of a bare repository writes all its tags
-        found = await self._get_local(source, platform)
+        found = await find_local_image(self._client, source, platform)
         if found is not None and not self._refresh:
             return source, found
         auth = await self._credentials(name)
-        if found is None and await self._get_local(source, "") is not None:
+        if found is None and await find_local_image(self._client, source, "") is not None:
             # The tag belongs to an image of another platform, which a pull by tag would replace.
             source = await self._images.resolve(source, auth=auth)
         await self._images.pull(source, platform=platform, auth=auth)
         return source, await self._images.get(source, platform=platform)
-
-    async def _get_local(self, name: str, platform: str) -> ImageDetail | None:
-        try:
-            return await self._images.get(name, platform=platform)
-        except SwarmError as error:
-            if error.code in (Code.NOT_FOUND, Code.FAILED_PRECONDITION):
-                return None
-            raise
 
     async def _buildah_id(self, name: str) -> str:
         """Return the ID of the image that buildah has under a name; empty if it has none."""
@@ -85,6 +83,16 @@ class BaseImageProvider:
             return await self._buildah.capture("inspect", "--type", "image", "--format", "{{.FromImageID}}", name)
         except SwarmError:
             return ""
+
+
+async def find_local_image(client: Client, name: str, platform: str) -> ImageDetail | None:
+    """Return the node's image of that name, or None if it has no usable one for `platform`."""
+    try:
+        return await client.images.get(name, platform=platform)
+    except SwarmError as error:
+        if error.code in (Code.NOT_FOUND, Code.FAILED_PRECONDITION):
+            return None
+        raise
 
 
 def with_full_history(config: bytes, layers: int) -> bytes:
@@ -111,7 +119,5 @@ def _replace_config(archive: Path, config: bytes) -> None:
             new.addfile(old.getmember(layer), old.extractfile(layer))
         manifest = json.dumps([{**row, "Config": "config.json"}]).encode()
         for name, data in (("config.json", config), (_MANIFEST, manifest)):
-            member = tarfile.TarInfo(name)
-            member.size = len(data)
-            new.addfile(member, io.BytesIO(data))
+            add_file(new, name, data)
     changed.replace(archive)

@@ -10,22 +10,25 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.build.base_images import BaseImageProvider
+from swarmpy.build.base_images import BaseImageProvider, find_local_image
 from swarmpy.build.base_images import CredentialsProvider as CredentialsProvider
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.context import parse_patterns
 from swarmpy.build.dockerfile import DockerfileImageReference, image_uses, platform_arguments, with_explicit_bases
+from swarmpy.build.export import export_image, write_archive
 from swarmpy.client.images import pieces_of
 from swarmpy.daemon.node_address import primary_address
 from swarmpy.digest import hex_digest
-from swarmpy.errors import invalid, precondition
+from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.model.network import HOST_GATEWAY
 from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
+from swarmpy.registry.manifests import LAYERS, Descriptor, oci_layer_type
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
 from swarmpy.registry.reference import Reference, parse_reference
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.model.image import ImageLayer
 
 _TARGET: Final = "--target="
 _IGNORE_FILE: Final = "--ignorefile="
@@ -84,7 +87,7 @@ async def build(
     platform = _parse_target_platform(spec.platform)
     with tempfile.TemporaryDirectory(prefix="swarmpy-build-", dir=temp_dir) as temporary:
         directory = Path(temporary)
-        archive, id_file = directory / "image.tar", directory / "id"
+        id_file = directory / "id"
         spec = await asyncio.to_thread(_with_ignore_file, spec, directory)
         bases = BaseImageProvider(client, buildah, credentials, directory, refresh=spec.refresh)
         spec, has_all = await _provide_bases(spec, platform, bases, directory)
@@ -92,16 +95,39 @@ async def build(
         if spec.output:
             return ""
         built = (await asyncio.to_thread(id_file.read_text, encoding="ascii")).strip().removeprefix("sha256:")
-        await buildah.capture(
-            "push", "--quiet", built, f"docker-archive:{archive}{f':{first_name}' if first_name else ''}"
-        )
-        with await asyncio.to_thread(archive.open, "rb") as opened:
-            loaded = await client.images.load(
-                pieces_of(opened, _RESULT_DESCRIPTION), name=first_name, source=_RESULT_DESCRIPTION
-            )
+        # The previous build under this name has the layers that buildah took from its cache.
+        previous = await find_local_image(client, first_name, str(platform)) if first_name else None
+        stored = _describe_layers([*(previous.layers if previous else ()), *bases.layers])
+        try:
+            loaded = await _load(client, buildah, built, first_name, stored, directory / "new")
+        except SwarmError as error:
+            if error.code is not Code.CORRUPT or not stored:
+                raise
+            # The node no longer has one of the layers: its image was removed during the build.
+            loaded = await _load(client, buildah, built, first_name, {}, directory / "all")
     for extra_name in spec.names[1:]:
         await client.images.tag(first_name, str(extra_name))
     return (await client.images.get(first_name or loaded[0])).image.id
+
+
+async def _load(
+    client: Client, buildah: Buildah, image_id: str, name: str, stored: Mapping[str, Descriptor], directory: Path
+) -> list[str]:
+    """Copy an image from buildah to the node, except the layers in `stored`; return its names there."""
+    image = await export_image(buildah, image_id, directory, stored)
+    archive = directory / "image.tar"
+    await asyncio.to_thread(write_archive, archive, image, stored)
+    with await asyncio.to_thread(archive.open, "rb") as opened:
+        return await client.images.load(pieces_of(opened, _RESULT_DESCRIPTION), name=name, source=_RESULT_DESCRIPTION)
+
+
+def _describe_layers(layers: Sequence[ImageLayer]) -> dict[str, Descriptor]:
+    """Return OCI descriptors of a node's layers by diff ID. Layers of an unknown media type are left out."""
+    return {
+        layer.diff_id: Descriptor(oci_layer_type(layer.media_type), layer.digest, layer.stored_bytes)
+        for layer in layers
+        if layer.media_type in LAYERS
+    }
 
 
 def _build_arguments(

@@ -37,12 +37,16 @@ class LocalImage(Model, frozen=True):
 
 
 class ImageLayer(Model, frozen=True):
-    """A layer: `diff_id` is the digest of its content, `digest` that of the blob as it is stored."""
+    """A layer: `diff_id` is the digest of its content, `digest` that of the blob as it is stored.
+
+    `media_type` is the blob's; nodes before 0.4.0 leave it empty.
+    """
 
     diff_id: str = ""
     digest: str = ""
     size_bytes: int = 0
     stored_bytes: int = 0
+    media_type: str = ""
 
 
 class ImageDetail(Model, frozen=True):

@@ -148,6 +148,7 @@ class ImageApi:
                     digest=layer.digest,
                     size_bytes=await self._size_bytes(components, chain),
                     stored_bytes=layer.size,
+                    media_type=layer.media_type,
                 )
                 for diff_id, chain, layer in zip(diff_ids, chain_ids(diff_ids), documents.manifest.layers, strict=True)
             ]

@@ -110,10 +110,12 @@ class ImageLayer(_message.Message):
     DIGEST_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     STORED_BYTES_FIELD_NUMBER: _builtins.int
+    MEDIA_TYPE_FIELD_NUMBER: _builtins.int
     diff_id: _builtins.str
     digest: _builtins.str
     size_bytes: _builtins.int
     stored_bytes: _builtins.int
+    media_type: _builtins.str
     def __init__(
         self,
         *,
@@ -121,10 +123,11 @@ class ImageLayer(_message.Message):
         digest: _builtins.str = ...,
         size_bytes: _builtins.int = ...,
         stored_bytes: _builtins.int = ...,
+        media_type: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["diff_id", b"diff_id", "digest", b"digest", "size_bytes", b"size_bytes", "stored_bytes", b"stored_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["diff_id", b"diff_id", "digest", b"digest", "media_type", b"media_type", "size_bytes", b"size_bytes", "stored_bytes", b"stored_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

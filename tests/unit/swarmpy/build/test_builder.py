@@ -11,10 +11,14 @@ import pytest
 from swarmpy.build.base_images import with_full_history
 from swarmpy.build.builder import BuildSpec, build
 from swarmpy.daemon.node_address import primary_address
-from swarmpy.errors import SwarmError, not_found
-from swarmpy.registry.manifests import digest_of
+from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.model.image import ImageLayer
+from swarmpy.registry.manifests import DOCKER_LAYER_GZIP, OCI_LAYER_GZIP, digest_of
 from swarmpy.registry.platforms import host_platform
+from tests.support.buildah import export_output
+from tests.support.images import Entry, tar_bytes
 
+BASE_LAYER, NEW_LAYER = b"base layer", b"new layer"
 CONFIG = b'{"config": {}}'
 ID = digest_of(CONFIG).removeprefix("sha256:")
 HOST = str(host_platform())
@@ -30,11 +34,9 @@ class Program:
         self.ignored = ""
 
     async def capture(self, *words):
-        if words[0] == "push":
-            _write(words[-1].split(":")[1], "")
         if words[0] == "tag":
             self.tagged.append(words[-1])
-        return ""
+        return export_output(words, (BASE_LAYER, NEW_LAYER)) or ""
 
     async def run(self, *words):
         self.asked = words
@@ -53,7 +55,10 @@ def _read(path):
 class Images:
     """A node that has `box` for its own platform."""
 
-    def __init__(self):
+    def __init__(self, layers=(), *, has_layers=True):
+        self.layers = layers
+        self.has_layers = has_layers
+        self.archive = b""
         self.here = {(BOX, HOST), ("built", HOST)}
         self.pulled = []
         self.saved = []
@@ -61,7 +66,7 @@ class Images:
     async def get(self, name, *, platform=""):
         if (name, platform or HOST) not in self.here:
             raise not_found(name)
-        return SimpleNamespace(image=SimpleNamespace(id=f"sha256:{ID}"), config=CONFIG, layers=())
+        return SimpleNamespace(image=SimpleNamespace(id=f"sha256:{ID}"), config=CONFIG, layers=self.layers)
 
     async def resolve(self, name, *, auth):
         return f"{name}@digest"
@@ -72,15 +77,18 @@ class Images:
 
     async def save(self, names, *, platform):
         self.saved += [(name, platform) for name in names]
-        yield b""
+        yield tar_bytes([Entry("manifest.json", b'[{"Layers": []}]')])
 
     async def load(self, pieces, **_):
+        self.archive = b"".join([piece async for piece in pieces])
+        if not self.has_layers and BASE_LAYER not in self.archive:
+            raise SwarmError(Code.CORRUPT, "the archive is incomplete")
         return ["built"]
 
 
-async def built(context, dockerfile, **recipe):
+async def built(context, dockerfile, images=None, **recipe):
     (context / "Dockerfile").write_text(dockerfile)
-    program, images = Program(), Images()
+    program, images = Program(), images or Images()
 
     async def anonymous(_image): ...
 
@@ -93,6 +101,22 @@ async def test_local_base_is_provided_by_full_name_without_a_pull(tmp_path):
     program, images = await built(tmp_path, "FROM box\n", platform=HOST)
     assert (images.pulled, images.saved, program.tagged) == ([], [(BOX, HOST)], [BOX])
     assert "--pull=never" in program.asked and "--platform" not in program.asked
+
+
+def stored_base(media_type=DOCKER_LAYER_GZIP):
+    return (ImageLayer(digest_of(BASE_LAYER), "sha256:compressed", stored_bytes=7, media_type=media_type),)
+
+
+async def test_only_the_layers_that_the_node_lacks_are_sent(tmp_path):
+    _, images = await built(tmp_path, "FROM box\n", Images(stored_base()))
+    assert NEW_LAYER in images.archive and BASE_LAYER not in images.archive
+    assert f'{{"mediaType":"{OCI_LAYER_GZIP}","digest":"sha256:compressed","size":7}}'.encode() in images.archive
+
+
+@pytest.mark.parametrize("layers", [stored_base(), stored_base("")], ids=["base removed meanwhile", "older node"])
+async def test_all_layers_are_sent_if_the_base_cannot_be_reused(tmp_path, layers):
+    _, images = await built(tmp_path, "FROM box\n", Images(layers, has_layers=False))
+    assert NEW_LAYER in images.archive and BASE_LAYER in images.archive
 
 
 async def test_refresh_pulls_a_local_base(tmp_path):

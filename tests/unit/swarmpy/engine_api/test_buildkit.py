@@ -25,6 +25,7 @@ from swarmpy.client import Client
 from swarmpy.engine_api.call import EngineState
 from swarmpy.engine_api.server import make_app, make_runner
 from swarmpy.errors import precondition
+from tests.support.buildah import export_output
 from tests.support.buildkit_client import SessionFiles, attach_session, attach_shared_session, build, grpc_channel
 from tests.support.images import Entry, digest_of, tar_bytes
 
@@ -56,9 +57,7 @@ class Program:
         return cast(Buildah, self)
 
     async def capture(self, *words: str) -> str:
-        if words[0] == "push":
-            await asyncio.to_thread(Path(words[-1].split(":")[1]).touch)
-        return ID
+        return await asyncio.to_thread(export_output, words) or ID
 
     async def run(self, *words: str) -> None:
         assert self.say is not None, "it was asked for"
