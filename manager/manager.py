@@ -61,6 +61,7 @@ from swarmpy.manager.compaction import LogCompactor
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.hooks.loop import HookRunner
+from swarmpy.manager.images.loop import ImageReplicator
 from swarmpy.manager.leadership.consensus import LeaderTracker
 from swarmpy.manager.leadership.control_loops import AuxiliaryLoops, ControlLoop, ControlLoopSupervisor
 from swarmpy.manager.leadership.initial_state import ClusterInitializer
@@ -99,6 +100,7 @@ from swarmpy.manager.transfers.sources import MoveSource, Source, UploadedSource
 from swarmpy.manager.user_port import GatewaySupervisor
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
 from swarmpy.model.seed import SEED_FILE
+from swarmpy.model.swarm_image import SwarmImage
 from swarmpy.model.volume_transfer import TransferKind
 from swarmpy.security.identity import ReloadingIdentity
 
@@ -368,6 +370,7 @@ class Manager:
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
                 AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
+                AuxiliaryLoop.SWARM_IMAGES: lambda: ImageReplicator(store, clock, self._hold_image),
                 AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
                 # The servers hold on to these, so they are reused, and reset themselves when they stop.
                 AuxiliaryLoop.STATS: lambda: self._stats,
@@ -395,6 +398,10 @@ class Manager:
     async def _order_reboot(self, node_id: str, boot_id: str) -> str:
         async with open_node_client(self._settings.state_dir, node_id) as node:
             return await node.order_reboot(boot_id)
+
+    async def _hold_image(self, node_id: str, image: SwarmImage) -> None:
+        async with open_node_client(self._settings.state_dir, node_id) as node:
+            await node.image_copies.hold(image)
 
     def _supervise(self, loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]) -> AuxiliaryLoops:
         return AuxiliaryLoops(loops, self._loop_failures, self._settings.identity.node_id, self._clock)

@@ -6,6 +6,7 @@ import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import grpc.aio
@@ -28,6 +29,7 @@ from swarmpy.api.v1 import (
     service_images_pb2_grpc,
     sso_pb2_grpc,
     stats_pb2_grpc,
+    swarm_images_pb2_grpc,
     transfers_pb2_grpc,
     tunnels_pb2_grpc,
     upgrades_pb2_grpc,
@@ -60,6 +62,7 @@ from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
 from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
+from swarmpy.manager.api.swarm_images import SwarmImagesServicer
 from swarmpy.manager.api.transfers import TransfersServicer
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
 from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
@@ -76,7 +79,9 @@ from swarmpy.manager.dispatcher.dns_relay import DnsQueryRelay
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
+from swarmpy.manager.images.directory import ImageDirectoryServicer
 from swarmpy.manager.leadership.consensus import LeaderTracker
+from swarmpy.manager.maintenance.node_calls import open_node_client
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.group import demoted_members, removal_blocker
 from swarmpy.manager.membership.servicer import MembershipServicer
@@ -199,6 +204,8 @@ class GrpcServers:
         dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
         images = ServiceImagesServicer(self.store, self.dispatcher.connected_nodes, peer_name)
         service_images_pb2_grpc.add_ServiceImagesServicer_to_server(images, server)
+        directory = ImageDirectoryServicer(self.store, self._caller, self.raft.read_barrier)
+        swarm_images_pb2_grpc.add_ImageDirectoryServicer_to_server(directory, server)
         renewals = CAServicer(self.authority, peer_name, self.raft.read_barrier)
         node_pb2_grpc.add_CAServicer_to_server(renewals, server)
         membership = MembershipServicer(self.member_admission, self._caller, lambda r: admit_node(self.authority, r))
@@ -253,6 +260,8 @@ class GrpcServers:
         backups_pb2_grpc.add_BackupsServicer_to_server(BackupsServicer(*common, self.backup_calls), server)
         restores = RestoresServicer(*common, self.backup_calls, destinations)
         restores_pb2_grpc.add_RestoresServicer_to_server(restores, server)
+        images = SwarmImagesServicer(self.api_store, self.clock, partial(open_node_client, self.settings.state_dir))
+        swarm_images_pb2_grpc.add_SwarmImagesServicer_to_server(images, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self.health), server)
 
     def _explain(self, version: ServiceVersion) -> tuple[NodeVerdict, ...]:

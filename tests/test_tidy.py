@@ -42,7 +42,7 @@ LAYERS: Final = {
         ("analysis", "stats"),
         (*CONTROL_PLANE, "leadership", "recovery"),
         ("backups",),
-        ("access", "transfers"),
+        ("access", "images", "transfers"),
         ("maintenance",),
         ("alerts",),
         ("certificates",),
@@ -51,7 +51,7 @@ LAYERS: Final = {
     ),
     "worker": (
         ("membership", "access", "backup", "upgrade"),
-        ("standalone", "session"),
+        ("holder", "standalone", "session"),
         ("task",),
         ("executor",),
         ("secrets",),

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import cached_property, partial
 from ipaddress import IPv4Address
@@ -74,8 +74,10 @@ from swarmpy.worker.taskhost.client import TaskExit, TaskHostClient
 from swarmpy.worker.taskhost.client import socket_path as task_host_socket
 
 if TYPE_CHECKING:
+    from swarmpy.security.identity import Identity
     from swarmpy.worker.assignments import Assignment
     from swarmpy.worker.executor.container.components import ContainerSubsystem
+    from swarmpy.worker.holder.copies import ImageCopies
     from swarmpy.worker.image.collector import ImageGarbageCollector
     from swarmpy.worker.network.networks import NodeNetworks
     from swarmpy.worker.standalone.api import ContainerApi
@@ -93,21 +95,18 @@ class TaskRuntime:
         node_env: NodeEnvironment,
         clock: Clock,
         rng: random.Random,
-        node_id: Callable[[], str],
-        managers: Callable[[], Sequence[str]],
+        identity: Callable[[], Identity | None],
         channel: Callable[[], grpc.aio.Channel | None],
     ) -> None:
         """
         Args:
-            node_id: returns this node's ID, or an empty string outside a cluster.
-            managers: returns the `host:port` of each manager.
+            identity: returns this node's identity, or None outside a cluster.
             channel: returns the channel to the leader, or None while disconnected.
         """
         self._node_env = node_env
         self._clock = clock
         self._rng = rng
-        self._node_id = node_id
-        self._managers = managers
+        self._identity = identity
         self._name_server: Callable[[], str] | None = None
         self._published_on = default_publish_addresses(node_env.state_dir, node_env.data_addr)
         self.timers = Timers(clock)
@@ -273,6 +272,8 @@ class TaskRuntime:
                 rng=self._rng,
                 file=self._node_file,
                 on_volume_change=partial(self._publish_volume_event, asyncio.get_running_loop()),
+                managers=self.connection,
+                identity=self._identity,
             )
             executors[Runtime.CONTAINER] = self.containers.executor
         else:
@@ -330,7 +331,8 @@ class TaskRuntime:
 
     def _peers(self) -> tuple[str, ...]:
         """Return the addresses of this node and of the managers."""
-        managers = (parse_address(manager, "the manager").host for manager in self._managers())
+        identity = self._identity()
+        managers = (parse_address(manager, "the manager").host for manager in (identity.managers if identity else ()))
         return (self._node_env.addr, self._node_env.data_addr, *managers)
 
     @cached_property
@@ -379,6 +381,29 @@ class TaskRuntime:
         )
 
     @cached_property
+    def image_copies(self) -> ImageCopies | None:
+        """This node's copies of swarm images; None if it runs no containers."""
+        if (parts := self.containers) is None:
+            return None
+        from swarmpy.worker.holder.copies import ImageCopies
+
+        return ImageCopies(parts.client, parts.images.open, parts.peers, self.connection, self._clock)
+
+    @asynccontextmanager
+    async def serve_images(self, identity: Callable[[], Identity]) -> AsyncIterator[int]:
+        """Serve swarm images to other nodes during the block, and yield the port; 0 if this node cannot."""
+        if self.containers is None:
+            yield 0
+            return
+        from swarmpy.worker.holder.server import ImagePeerServicer, serve_peers
+
+        await self.runner.recovered.wait()
+        taken = {one.port for status in self.runner.statuses.values() for one in status.host_ports}
+        servicer = ImagePeerServicer(self.containers.client, self.connection, identity().cluster_id)
+        async with serve_peers(servicer, identity, self._node_env.data_addr, taken) as port:
+            yield port
+
+    @cached_property
     def process_executor(self) -> ProcessExecutor:
         return ProcessExecutor(
             connection=self._task_host,
@@ -395,9 +420,8 @@ class TaskRuntime:
     def facts(self) -> NodeInfoForTasks:
         """Return the current node details that are exposed to tasks."""
         machine, name_server = self.machine, self._name_server() if self._name_server else ""
-        return NodeInfoForTasks(
-            self._node_id(), machine.hostname, machine.platform, self._node_env.data_addr, name_server
-        )
+        node_id = identity.node_id if (identity := self._identity()) else ""
+        return NodeInfoForTasks(node_id, machine.hostname, machine.platform, self._node_env.data_addr, name_server)
 
     async def _connect_task_host(self, on_exit: Callable[[TaskExit], None]) -> TaskHostClient:
         return await TaskHostClient.connect(task_host_socket(self._node_env.state_dir), on_exit)

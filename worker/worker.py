@@ -59,7 +59,7 @@ class Worker:
         self._clock = clock
         self._rng = random.Random()
         self._membership = Membership(node_env, clock, self._rng, os.urandom, self._make_member)
-        self._runtime = TaskRuntime(node_env, clock, self._rng, self._node_id, self._managers, self._channel)
+        self._runtime = TaskRuntime(node_env, clock, self._rng, lambda: self._membership.identity, self._channel)
 
     async def run(self) -> None:
         """Serve until cancelled. Tasks keep running afterwards."""
@@ -91,14 +91,6 @@ class Worker:
         finally:
             supervisor.close()
 
-    def _node_id(self) -> str:
-        identity = self._membership.identity
-        return identity.node_id if identity is not None else ""
-
-    def _managers(self) -> tuple[str, ...]:
-        identity = self._membership.identity
-        return identity.managers if identity is not None else ()
-
     def _channel(self) -> grpc.aio.Channel | None:
         member = self._membership.member
         return member.session.channel if member is not None else None
@@ -122,12 +114,18 @@ class Worker:
                 f"this node cannot run containers: {machine.missing.get(Capability.CONTAINER, '')}; `swarmpy node "
                 "ps` lists the service tasks on this node"
             )
-            refused = ("Containers", "Images", "LocalNetworks", "VolumeData", "Volumes")
+            refused = ("Containers", "Images", "LocalNetworks", "NodeImageCopies", "VolumeData", "Volumes")
             server.add_generic_rpc_handlers(
                 tuple(UnavailableServiceHandler(f"swarmpy.api.v1.{name}", reason) for name in refused)
             )
             return
-        from swarmpy.api.v1 import containers_pb2_grpc, images_pb2_grpc, local_networks_pb2_grpc, volumes_pb2_grpc
+        from swarmpy.api.v1 import (
+            containers_pb2_grpc,
+            images_pb2_grpc,
+            local_networks_pb2_grpc,
+            swarm_images_pb2_grpc,
+            volumes_pb2_grpc,
+        )
         from swarmpy.worker.image.api import ImageApi
         from swarmpy.worker.image.servicer import ImagesServicer
         from swarmpy.worker.standalone.local.api import NetworkApi
@@ -150,6 +148,8 @@ class Worker:
         volumes = VolumeApi(parts.volume_catalog, reserved=partial(_volumes_of_idle_services, state_dir))
         volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(volumes), server)
         self._serve_volume_data(server, parts)
+        if (copies := self._runtime.image_copies) is not None:
+            swarm_images_pb2_grpc.add_NodeImageCopiesServicer_to_server(copies, server)
 
     def _serve_volume_data(self, server: grpc.aio.Server, parts: ContainerSubsystem) -> None:
         from swarmpy.api.v1 import transfers_pb2_grpc

@@ -15,6 +15,7 @@ from swarmpy.model.payloads import Payload, split_payload_id
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.swarm_image import SwarmImage
 from swarmpy.model.volume_claim import VolumeClaim
 
 
@@ -39,7 +40,7 @@ def owning_stack(view: StoreView, table: Table[Any], row: Any) -> str | None:
         return stack_of(row)
     if table.scope is Scope.SERVICE:
         return stack_of_service(view, row.service_id)
-    if isinstance(row, DeployRecord):
+    if isinstance(row, DeployRecord | SwarmImage):
         return row.stack
     if isinstance(row, BackupStatus):
         return row.stack if row.volume else None

@@ -97,7 +97,7 @@ class FilteredView:
             return role
         if table.scope is Scope.SERVICE:
             return self._role_on_service(row.service_id)
-        if table is tables.BACKUPS and row.volume:
+        if table is tables.SWARM_IMAGES or (table is tables.BACKUPS and row.volume):
             return self._caller.role_on(row.stack)
         return Role.VIEWER if isinstance(row, Token) and self._caller.owns(row) else None
 

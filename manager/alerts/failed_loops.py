@@ -32,6 +32,7 @@ class AuxiliaryLoop(enum.Enum):
     REBOOTS = "reboots do not continue"
     SCHEDULES = "scheduled jobs do not start"
     STATS = "stats have gaps, which keeps services from scaling down"
+    SWARM_IMAGES = "lost copies of swarm images are not replaced, and unused images are not removed"
     TOKEN_REAPER = "expired tokens are not deleted"
     TRANSFERS = "moves, imports and restores of volumes do not continue, and their tasks may stay stopped"
     UPGRADES = "an upgrade does not continue"

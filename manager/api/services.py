@@ -32,6 +32,7 @@ from swarmpy.manager.api.restorable import check_undo_has_effect
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.service_checks import check_feature_level, check_ports, resolve_networks, service_warnings
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs
+from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import (
     amend_history,
@@ -101,6 +102,7 @@ class ServicesApi:
 
         def change(tx: Transaction) -> Service:
             check_spec(tx, spec, None)
+            check_image_exists(tx, spec.task.container.image)
             _check_name(tx, spec)
             check_ports(tx, spec, service_id)
             check_credentials(tx, spec, auth)
@@ -355,6 +357,8 @@ def _replace_spec(
         raise invalid(f"service {service.name} cannot be renamed to {spec.name!r}: create a new service instead")
     if spec.mode.kind is not service.spec.mode.kind:
         raise invalid(f"the mode of service {service.name} cannot be changed: create a new service instead")
+    if spec.task.container.image != service.spec.task.container.image:
+        check_image_exists(tx, spec.task.container.image)
     check_ports(tx, spec, service.id)
     check_routes(tx, spec, service.id, now_s)
     # A hook runs only once per version, so retrying a failed one takes a new version. Scaling is not a retry.

@@ -18,6 +18,7 @@ _CLIENT_MODULES: Final = (
     "swarmpy.api.v1.volumes_pb2_grpc",
     "swarmpy.client.client",
     "swarmpy.client.node_client",
+    "swarmpy.client.swarm_images",
     "swarmpy.client.upgrades",
     "swarmpy.client.volume_data",
     "swarmpy.client.volumes",

@@ -27,11 +27,15 @@ _RANKS: Final = {role: rank for rank, role in enumerate(Role)}
 
 
 class Quota(Model, frozen=True):
-    """The most that one stack may use; 0 is unlimited. 10**9 nano-CPUs are one core. See `swarmpy.model.quota`."""
+    """The most that one stack may use; 0 is unlimited. 10**9 nano-CPUs are one core. See `swarmpy.model.quota`.
+
+    `image_bytes` limits the stack's swarm images. There, 0 stands for a default.
+    """
 
     replicas: int = 0
     nano_cpus: int = 0
     memory_bytes: int = 0
+    image_bytes: int = 0
 
 
 NO_QUOTA: Final = Quota()

@@ -42,6 +42,7 @@ class Capability(enum.StrEnum):
     ROUTE_OPTIONS: the route options of feature level 8, which earlier releases would ignore.
     UPGRADE: the node runs from a release archive, so managers can upgrade it. It may still decline.
     REBOOT: managers may reboot the node.
+    SWARM_IMAGES: fetching images from other nodes. Earlier releases would look for a registry.
     """
 
     PROCESS = "process"
@@ -64,6 +65,7 @@ class Capability(enum.StrEnum):
     ROUTE_OPTIONS = "route-options"
     UPGRADE = "upgrade"
     REBOOT = "reboot"
+    SWARM_IMAGES = "swarm-images"
 
 
 class Platform(Model, frozen=True):
@@ -85,7 +87,8 @@ class NodeDescription(Model, frozen=True):
 
     `container_runtime` (such as `containerd 1.6.20`) and `storage_driver` are empty if the runtime is missing or
     unresponsive. `subnets` (CIDR) are the host's routed subnets, which cluster networks avoid. `firewall_problems` has
-    a message, with its fix, for each firewall on the host that blocks task traffic.
+    a message, with its fix, for each firewall on the host that blocks task traffic. `image_port` is where the node
+    serves swarm images to other nodes, on its data address; 0 if it cannot.
     """
 
     hostname: str = ""
@@ -98,6 +101,7 @@ class NodeDescription(Model, frozen=True):
     storage_driver: str = ""
     subnets: tuple[str, ...] = ()
     firewall_problems: tuple[str, ...] = ()
+    image_port: int = 0
 
 
 class DrainImpact(Model, frozen=True):

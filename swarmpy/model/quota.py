@@ -44,11 +44,12 @@ class _Resource:
     limit_flag: str = ""
 
 
-_RESOURCES: Final = (
+_TASK_RESOURCES: Final = (
     _Resource("replicas", "replicas", _parse_count, str),
     _Resource("cpus", "nano_cpus", parse_nano_cpus, lambda nano: f"{nano / 1e9:g}", "--limit-cpu"),
     _Resource("memory", "memory_bytes", parse_memory_bytes, human_bytes, "--limit-memory"),
 )
+_RESOURCES: Final = (*_TASK_RESOURCES, _Resource("images", "image_bytes", parse_memory_bytes, human_bytes))
 
 
 def parse_quota(values: Iterable[str], quota: Quota = NO_QUOTA) -> Quota:
@@ -61,7 +62,7 @@ def parse_quota(values: Iterable[str], quota: Quota = NO_QUOTA) -> Quota:
         key, _, value = text.partition("=")
         resource = next((one for one in _RESOURCES if one.key == key), None)
         if resource is None:
-            raise invalid(f"unknown quota {text[:40]!r}: write it like replicas=20,cpus=4,memory=8g")
+            raise invalid(f"unknown quota {text[:40]!r}: write it like replicas=20,cpus=4,memory=8g,images=20g")
         amount = 0 if value == UNLIMITED else resource.parse(value)
         if not amount and value != UNLIMITED:
             raise invalid(f"invalid quota {text!r}: it must be above 0; to remove it, write {key}={UNLIMITED}")
@@ -131,7 +132,7 @@ def check_quota(
     """
     return [
         violation
-        for resource in _RESOURCES
+        for resource in _TASK_RESOURCES
         if (allowed := getattr(quota, resource.field))
         for violation in _check_resource(resource, allowed, before, after, nodes, is_rollback=is_rollback)
     ]

@@ -11,6 +11,7 @@ from swarmpy.model.network import HOST, PREDEFINED, NetworkSpec
 from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability
 from swarmpy.model.spec import DEFAULT_ISOLATION, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode, Runtime
+from swarmpy.model.swarm_image import is_swarm_image
 
 _DISPLAY_NAMES: Final = {VOLUME_DRIVER_PREFIX: "volume driver", RUNTIME_PREFIX: "runtime"}
 """Display names of the capabilities that carry a name, by prefix."""
@@ -37,6 +38,8 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
         networks: the result of `network_capability` by network id; networks that need nothing are omitted.
     """
     needed: list[str] = [Capability.PROCESS if task.runtime is Runtime.PROCESS else Capability.CONTAINER]
+    if is_swarm_image(task.container.image):
+        needed.append(Capability.SWARM_IMAGES)
     if task.limits.memory_bytes:
         needed.append(Capability.LIMIT_MEMORY)
     if task.limits.nano_cpus:
@@ -129,6 +132,8 @@ def missing_capability_warning(needed: str) -> str:
 
 def _display_name(needed: str) -> str:
     """Return the display name of a named capability, such as `runtime nvidia`, or "" for other capabilities."""
+    if needed == Capability.SWARM_IMAGES:
+        return "release with swarm images (see `swarmpy swarm upgrade`)"
     return next((f"{noun} {needed.removeprefix(p)}" for p, noun in _DISPLAY_NAMES.items() if needed.startswith(p)), "")
 
 

@@ -128,7 +128,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("force_update", "--force", "", "ForceUpdate", FREE, PUBLIC),
     ),
     spec.ContainerSpec: (
-        Field("image", "--image", "image", "Image", FREE, PUBLIC),
+        Field("image", "--image", "image", "Image", CHECKED, PUBLIC),
         Field("stop_grace_period_s", "--stop-grace-period", "stop_grace_period", "StopGracePeriod", FREE, PUBLIC),
         Field("drain_timeout_s", "--drain-timeout", "x-swarmpy.drain_timeout", "DrainTimeout", FREE, PUBLIC, extension=True),
         Field("labels", "--container-label", "labels", "Labels", CHECKED, PUBLIC),

@@ -82,12 +82,16 @@ class SwarmImage(Model, frozen=True):
 
 
 class SwarmImageStatus(Model, frozen=True):
-    """An image with the names of its holders, of those that are up, and of the services that need it."""
+    """An image with the names of its holders, and of those that are up.
+
+    `users` are the services that run it, and `earlier_users` those that need it only to return to an earlier version.
+    """
 
     image: SwarmImage
     holders: tuple[str, ...] = ()
     ready_holders: tuple[str, ...] = ()
     users: tuple[str, ...] = ()
+    earlier_users: tuple[str, ...] = ()
 
     @property
     def is_available(self) -> bool:

@@ -135,8 +135,12 @@ class RegistryClient:
                 async with aclosing(self.blob(name, wanted)) as chunks:
                     return b"".join([chunk async for chunk in chunks])
             except RegistryError as error:
-                if error.code is not Code.CORRUPT or not self.endpoints.disable_mirrors(name.domain):
+                if error.code is not Code.CORRUPT or not self.skip_corrupt_source(name, wanted):
                     raise
+
+    def skip_corrupt_source(self, name: Reference, blob: Descriptor) -> bool:
+        """Stop using the mirrors after receiving a corrupt blob. Return whether to try again."""
+        return self.endpoints.disable_mirrors(name.domain)
 
     async def tags(self, name: Reference) -> tuple[str, ...]:
         """Return the tags of a repository, sorted."""

@@ -7,7 +7,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.auth import Endpoint
 from swarmpy.registry.errors import RegistryError, UntrustedCertificateError
 from swarmpy.registry.reference import DEFAULT_DOMAIN, endpoint_of
@@ -59,8 +60,12 @@ class EndpointSelector:
         """Return the endpoint of the registry itself, as opposed to a mirror.
 
         Raises:
-            RegistryError: if it is an insecure registry that responds to neither HTTPS nor HTTP.
+            RegistryError: if it is an insecure registry that responds to neither HTTPS nor HTTP, or the domain is that
+                of swarm images.
         """
+        if is_swarm_image(f"{domain}/"):
+            message = f"{domain} is not a registry, but names the swarm's own images: see `swarmpy image ls --swarm`"
+            raise RegistryError(Code.INVALID_ARGUMENT, message)
         host = endpoint_of(domain)
         if domain == DEFAULT_DOMAIN and self._settings.default_registry:
             host = self._settings.default_registry

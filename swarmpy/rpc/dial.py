@@ -107,11 +107,9 @@ def blocking_manager_channel(identity: Identity, address: str) -> grpc.Channel:
     )
 
 
-def peer_channel(identity: Identity, node_id: str, address: str) -> grpc.aio.Channel:
-    """Return a channel to `address` (host:port) that accepts only the manager on node `node_id`."""
-    return _named_channel(
-        identity, node_name(CertificateSubject(identity.cluster_id, node_id, NodeRole.MANAGER)), address
-    )
+def peer_channel(identity: Identity, node_id: str, address: str, role: NodeRole = NodeRole.MANAGER) -> grpc.aio.Channel:
+    """Return a channel to `address` (host:port) that accepts only the node `node_id`, in this role."""
+    return _named_channel(identity, node_name(CertificateSubject(identity.cluster_id, node_id, role)), address)
 
 
 def user_port_channel(address: str, root_pem: bytes) -> grpc.aio.Channel:

@@ -36,6 +36,7 @@ from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.image.importer import Importer
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeInfoForTasks
+from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
 from swarmpy.worker.network.networks import NodeNetworks
 from swarmpy.worker.network.teardown import tear_down_networks
@@ -212,6 +213,8 @@ class RigWorker:
             rng=rng,
             file=NodeConfigFile(volume_plugins=()),
             on_volume_change=ignore_change,
+            managers=ManagerConnection(lambda: None, clock),
+            identity=lambda: None,
         )
         self.timers = Timers(clock)
         self.runner = TaskRunner(

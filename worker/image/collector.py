@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -26,6 +27,7 @@ INTERVAL_S: Final = 10.0
 HISTORY_MIN_AGE_S: Final = 3600.0
 REASON_DISK: Final = "disk"
 REASON_HISTORY: Final = "history"
+_CONTENT_PLUGIN: Final = "type==io.containerd.content.v1"
 
 ServiceImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
 """Returns those of the image names that a stored service version refers to; raises SwarmError if that is unknown."""
@@ -152,15 +154,25 @@ async def query_service_images(managers: ManagerConnection, names: Sequence[str]
 
 async def containerd_disk_usage(client: ContainerdConnection, driver: str) -> float:
     """Return the used percentage, as `df` computes it, of the fuller of containerd's content and snapshot disks."""
-    plugins = await client.introspection.plugins(
-        "type==io.containerd.content.v1", f"type==io.containerd.snapshotter.v1,id=={driver}"
-    )
     percents = [0.0]
-    for root in (plugin.exports["root"] for plugin in plugins if "root" in plugin.exports):
-        try:
-            disk = await asyncio.to_thread(os.statvfs, root)
-        except OSError as error:
-            raise precondition(f"cannot measure the disk usage of {root}: {error.strerror}") from error
+    for disk in await _plugin_disks(client, _CONTENT_PLUGIN, f"type==io.containerd.snapshotter.v1,id=={driver}"):
         used = disk.f_blocks - disk.f_bfree
         percents.append(100 * used / max(1, used + disk.f_bavail))
     return max(percents)
+
+
+async def containerd_free_bytes(client: ContainerdConnection) -> float:
+    """Return the space for new blobs; infinite if containerd does not report where it keeps them."""
+    return min(
+        (disk.f_bavail * disk.f_frsize for disk in await _plugin_disks(client, _CONTENT_PLUGIN)), default=math.inf
+    )
+
+
+async def _plugin_disks(client: ContainerdConnection, *filters: str) -> list[os.statvfs_result]:
+    disks = []
+    for root in (one.exports["root"] for one in await client.introspection.plugins(*filters) if "root" in one.exports):
+        try:
+            disks.append(await asyncio.to_thread(os.statvfs, root))
+        except OSError as error:
+            raise precondition(f"cannot measure the disk usage of {root}: {error.strerror}") from error
+    return disks

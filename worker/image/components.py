@@ -14,6 +14,7 @@ from swarmpy.worker.image.catalog import ImageCatalog
 from swarmpy.worker.image.committer import ContainerCommitter
 from swarmpy.worker.image.exporter import Exporter
 from swarmpy.worker.image.importer import Importer
+from swarmpy.worker.image.peers import ImagePeers
 from swarmpy.worker.image.pusher import Pusher
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.image.task_images import TaskImageProvider
@@ -41,9 +42,12 @@ def build_image_components(
     rng: random.Random,
     platform: Platform | None = None,
     retry_policy: RegistryRetryPolicy | None = None,
+    peers: ImagePeers | None = None,
 ) -> ImageComponents:
     """Build the image components for storage driver `driver`. The caller remains responsible for closing `client`."""
-    images = ImageStore(client, driver, settings, clock=clock, rng=rng, platform=platform, retry_policy=retry_policy)
+    images = ImageStore(
+        client, driver, settings, clock=clock, rng=rng, platform=platform, retry_policy=retry_policy, peers=peers
+    )
     exporter = Exporter(client, images.local, images.catalog, images.platform)
     importer = Importer(client, driver, images.unpacker, clock, images.platform, images.catalog.holds)
     return ImageComponents(

@@ -1,17 +1,16 @@
-"""Resumable blob downloads from a registry directly into containerd's content store."""
+"""Resumable blob downloads from a registry or from other nodes directly into containerd's content store."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 import tenacity
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.errors import digest_mismatch_error
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.reference import Reference
@@ -28,11 +27,25 @@ Progress = Callable[[int], None]
 """Progress callback that receives the number of bytes of a blob stored so far."""
 
 
+class ImageSource(Protocol):
+    """What a pull needs of `RegistryClient`, which documents the methods. Other nodes provide it too."""
+
+    async def manifest(self, name: Reference) -> tuple[Descriptor, bytes]: ...
+
+    async def blob_bytes(self, name: Reference, wanted: Descriptor) -> bytes: ...
+
+    def blob(
+        self, name: Reference, wanted: Descriptor, offset: int, *, verify: bool
+    ) -> AsyncGenerator[bytes, None]: ...
+
+    def skip_corrupt_source(self, name: Reference, blob: Descriptor) -> bool: ...
+
+
 @dataclass(frozen=True, slots=True)
 class PullSource:
     """The registry client and the reference to pull from."""
 
-    registry: RegistryClient
+    registry: ImageSource
     name: Reference
 
 
@@ -86,7 +99,7 @@ async def fetch_blob(
                 progress(blob.size)
                 return False
             failure = await _handle_failure(client, ref, blob, source, error)
-            if failure.code is not Code.CORRUPT or not source.registry.endpoints.disable_mirrors(source.name.domain):
+            if failure.code is not Code.CORRUPT or not source.registry.skip_corrupt_source(source.name, blob):
                 raise failure from error
         else:
             return True

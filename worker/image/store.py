@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import random
 import weakref
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.platforms import Platform, host_platform
@@ -21,8 +23,9 @@ from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord, Mount, SnapshotUsage
 from swarmpy.worker.image.access import is_allowed, with_stack
 from swarmpy.worker.image.catalog import ImageCatalog
-from swarmpy.worker.image.fetch import PullSource
+from swarmpy.worker.image.fetch import ImageSource, PullSource
 from swarmpy.worker.image.local import LocalImages
+from swarmpy.worker.image.peers import ImagePeers
 from swarmpy.worker.image.pull import Puller, PullJob
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import (
@@ -69,7 +72,10 @@ class ImageStore:
         rng: random.Random,
         platform: Platform | None = None,
         retry_policy: RegistryRetryPolicy | None = None,
+        peers: ImagePeers | None = None,
     ) -> None:
+        """`peers` is the source of swarm images; without it, they cannot be pulled."""
+        self._peers = peers
         self.snapshotter = snapshotter
         self.platform = platform or host_platform()
         self.local = LocalImages(client, snapshotter)
@@ -255,8 +261,14 @@ class ImageStore:
         def on_retry(error: BaseException) -> None:
             self._notify_watchers(PullEvent(record, PullStage.WAITING, trouble=str(error)))
 
-        async with self.registry(requested, request.auth, request.retry_policy, on_retry) as registry:
-            source, private_to = PullSource(registry, requested), request.stack if request.auth else None
+        opened: AbstractAsyncContextManager[ImageSource]
+        if self._peers is not None and is_swarm_image(record):
+            opened, private_to = self._peers.open(str(requested)), None
+        else:
+            opened = self.registry(requested, request.auth, request.retry_policy, on_retry)
+            private_to = request.stack if request.auth else None
+        async with opened as registry:
+            source = PullSource(registry, requested)
             job = PullJob(source, record, wanted, self._notify_watchers, request.for_service, private_to)
             return await self._puller.pull(job)
 

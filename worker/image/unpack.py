@@ -43,7 +43,7 @@ class LayerUnpacker:
 
     def __init__(self, driver: str, limits: UnpackLimits, clock: Clock) -> None:
         self._driver = driver
-        self._limits = limits
+        self.limits = limits
         self._clock = clock
         self._flights: SingleFlight[None] = SingleFlight(share_failures=False)
 
@@ -75,11 +75,11 @@ class LayerUnpacker:
             if not await snapshots.exists(chain):
                 await fetched(layer)
                 watch(layer, False)
-                limit_bytes = min(self._limits.layer_bytes, self._limits.image_bytes - total_bytes)
+                limit_bytes = min(self.limits.layer_bytes, self.limits.image_bytes - total_bytes)
                 job = _LayerUnpackJob(client, snapshots, layer, diff_id, chain, parent, where, limit_bytes)
                 await self._flights.run(chain, partial(self._ensure_snapshot, job))
             total_bytes += (await snapshots.usage(chain)).size_bytes
-            if total_bytes > self._limits.image_bytes:
+            if total_bytes > self.limits.image_bytes:
                 raise self._image_size_error(where)
             watch(layer, True)
             parent = chain
@@ -140,12 +140,12 @@ class LayerUnpacker:
 
     def _size_error(self, job: _LayerUnpackJob) -> SwarmError:
         """Return the error for an oversized layer, naming whichever of the two limits it reached."""
-        if job.max_bytes < self._limits.layer_bytes:
+        if job.max_bytes < self.limits.layer_bytes:
             return self._image_size_error(job.where)
         return _too_large_error(f"layer {job.layer.digest} of {job.where}", job.max_bytes, "max_unpacked_layer")
 
     def _image_size_error(self, where: str) -> SwarmError:
-        return _too_large_error(where, self._limits.image_bytes, "max_unpacked_image")
+        return _too_large_error(where, self.limits.image_bytes, "max_unpacked_image")
 
 
 @dataclass(frozen=True, slots=True)

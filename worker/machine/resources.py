@@ -124,6 +124,8 @@ def detect_machine(
     present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED, Capability.REBOOT}
     if edge:
         present -= {Capability.ROUTE_OPTIONS}
+    if containers:
+        present -= {Capability.SWARM_IMAGES}
     if find_installation(sys.executable) is None:
         present -= {Capability.UPGRADE}
     machine = platform.machine()

@@ -101,6 +101,7 @@ class ClusterComponents:
         self._reported_subnets: frozenset[str] = frozenset()
         self._reported_firewall_problems: tuple[str, ...] = ()
         self._reported_reboot_status: tuple[str, ...] = ()
+        self._image_port = 0
         self._role = identity.role
         self.identity = identity
         self.machine = runtime.machine
@@ -171,6 +172,7 @@ class ClusterComponents:
         with self._runtime.use_name_server(self._name_server):
             async with (
                 serve_metrics(self._make_metrics_registry, address, self._refresh_counters),
+                self._runtime.serve_images(lambda: self.identity) as self._image_port,
                 asyncio.TaskGroup() as group,
             ):
                 group.create_task(self.endpoints.run())
@@ -180,6 +182,8 @@ class ClusterComponents:
                     group.create_task(self._tunnels.run())
                     group.create_task(self._renewal.run())
                     group.create_task(self._role_watch.run())
+                    if self._runtime.image_copies is not None:
+                        group.create_task(self._runtime.image_copies.run())
                 group.create_task(self._report_routes())
                 group.create_task(self._report_firewall_problems())
                 group.create_task(self._report_reboot_status())
@@ -237,7 +241,8 @@ class ClusterComponents:
             description = msgspec.structs.replace(description, firewall_problems=networks.problems)
         self._reported_reboot_status = status = await self._runtime.rebooter.capabilities()
         if not self._leaving:
-            return msgspec.structs.replace(description, capabilities=(*description.capabilities, *status))
+            capabilities = (*description.capabilities, *status)
+            return msgspec.structs.replace(description, capabilities=capabilities, image_port=self._image_port)
         # Connections are still drained while tasks stop, and routes must outlast a reboot.
         serving = (Capability.DATA_PLANE, Capability.EDGE, Capability.ROUTE_OPTIONS)
         kept = tuple(each for each in description.capabilities if each in serving)

@@ -82,8 +82,8 @@ def _target(change: RowChange[Any]) -> AuditTarget:
     is_update = before is not None and after is not None
     return AuditTarget(
         kind=change.table.noun,
-        name=getattr(row, "name", "") or row.id,
-        stack=labels.get(STACK_LABEL, ""),
+        name=row.id if change.table is tables.SWARM_IMAGES else getattr(row, "name", "") or row.id,
+        stack=row.stack if change.table is tables.SWARM_IMAGES else labels.get(STACK_LABEL, ""),
         action=_update_action(before, after) if is_update else "create" if before is None else "remove",
         keys=tuple(changed_keys(before, after)) if is_update else (),
     )

@@ -16,6 +16,7 @@ from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.api.tunnels.image_calls import WRITE_BLOB, authorize_blob_write
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
 from swarmpy.manager.api.tunnels.task_calls import audit_detail, audit_targets, authorize_task_call
 from swarmpy.manager.api.tunnels.volume_calls import STACK_VOLUME_CALLS, authorize_stack_volume_call, volume_targets
@@ -71,8 +72,8 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         return grpc.stream_stream_rpc_method_handler(partial(self._serve, ref.decode(errors="replace"), details.method))
 
     async def _serve(self, ref: str, method: str, requests: AsyncIterator[bytes], context: Any) -> None:
-        if current_caller().token_id:
-            await self._read_barrier()  # the token may have just been revoked, or the task just been created
+        if current_caller().token_id or method == WRITE_BLOB:
+            await self._read_barrier()  # the token may have just been revoked, or the task or upload just been created
         node = await self._find_node(ref)
         requests = self._authorized(method, node, requests)
         if not current_caller().is_admin and not method.startswith(_GREETING_SERVICE):
@@ -93,7 +94,9 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         caller, first = current_caller(), await anext(requests, None)
         if first is None:
             return
-        if not caller.is_admin and method in STACK_VOLUME_CALLS:
+        if method == WRITE_BLOB:
+            first = authorize_blob_write(self._store.view(), first, node.id)
+        elif not caller.is_admin and method in STACK_VOLUME_CALLS:
             first = authorize_stack_volume_call(method, first)
         elif not caller.is_admin:
             _, first = authorize_task_call(self._store.view(), method, first, node.id)

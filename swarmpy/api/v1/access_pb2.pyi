@@ -27,19 +27,22 @@ class Quota(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     NANO_CPUS_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    IMAGE_BYTES_FIELD_NUMBER: _builtins.int
     replicas: _builtins.int
     nano_cpus: _builtins.int
     memory_bytes: _builtins.int
+    image_bytes: _builtins.int
     def __init__(
         self,
         *,
         replicas: _builtins.int = ...,
         nano_cpus: _builtins.int = ...,
         memory_bytes: _builtins.int = ...,
+        image_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["memory_bytes", b"memory_bytes", "nano_cpus", b"nano_cpus", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_bytes", b"image_bytes", "memory_bytes", b"memory_bytes", "nano_cpus", b"nano_cpus", "replicas", b"replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -118,6 +118,7 @@ class SwarmImageStatus(_message.Message):
     HOLDERS_FIELD_NUMBER: _builtins.int
     READY_HOLDERS_FIELD_NUMBER: _builtins.int
     USERS_FIELD_NUMBER: _builtins.int
+    EARLIER_USERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def image(self) -> Global___SwarmImage: ...
     @_builtins.property
@@ -126,6 +127,8 @@ class SwarmImageStatus(_message.Message):
     def ready_holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def earlier_users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -133,10 +136,11 @@ class SwarmImageStatus(_message.Message):
         holders: _abc.Iterable[_builtins.str] | None = ...,
         ready_holders: _abc.Iterable[_builtins.str] | None = ...,
         users: _abc.Iterable[_builtins.str] | None = ...,
+        earlier_users: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["image", b"image"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["holders", b"holders", "image", b"image", "ready_holders", b"ready_holders", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_users", b"earlier_users", "holders", b"holders", "image", b"image", "ready_holders", b"ready_holders", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -609,21 +613,39 @@ class AuthorizeReadRequest(_message.Message):
 
     IMAGE_ID_FIELD_NUMBER: _builtins.int
     READER_NODE_ID_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
     image_id: _builtins.str
     reader_node_id: _builtins.str
+    digest: _builtins.str
     def __init__(
         self,
         *,
         image_id: _builtins.str = ...,
         reader_node_id: _builtins.str = ...,
+        digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_id", b"image_id", "reader_node_id", b"reader_node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "image_id", b"image_id", "reader_node_id", b"reader_node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AuthorizeReadRequest: _TypeAlias = AuthorizeReadRequest  # noqa: Y015
+
+@_typing.final
+class AuthorizeReadResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AuthorizeReadResponse: _TypeAlias = AuthorizeReadResponse  # noqa: Y015
 
 @_typing.final
 class BlobDigests(_message.Message):

@@ -458,7 +458,7 @@ class ImageDirectoryStub:
         self.AuthorizeRead = channel.unary_unary(
                 '/swarmpy.api.v1.ImageDirectory/AuthorizeRead',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.AuthorizeReadRequest.SerializeToString,
-                response_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobDigests.FromString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.AuthorizeReadResponse.FromString,
                 _registered_method=True)
         self.ReportBlobs = channel.unary_unary(
                 '/swarmpy.api.v1.ImageDirectory/ReportBlobs',
@@ -479,7 +479,7 @@ class ImageDirectoryServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AuthorizeRead(self, request, context):
-        """Returns the blobs that the caller may send to another node.
+        """Fails unless the caller may send a blob to another node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -503,7 +503,7 @@ def add_ImageDirectoryServicer_to_server(servicer, server):
             'AuthorizeRead': grpc.unary_unary_rpc_method_handler(
                     servicer.AuthorizeRead,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.AuthorizeReadRequest.FromString,
-                    response_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobDigests.SerializeToString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.AuthorizeReadResponse.SerializeToString,
             ),
             'ReportBlobs': grpc.unary_unary_rpc_method_handler(
                     servicer.ReportBlobs,
@@ -565,7 +565,7 @@ class ImageDirectory:
             target,
             '/swarmpy.api.v1.ImageDirectory/AuthorizeRead',
             swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.AuthorizeReadRequest.SerializeToString,
-            swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobDigests.FromString,
+            swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.AuthorizeReadResponse.FromString,
             options,
             channel_credentials,
             insecure,

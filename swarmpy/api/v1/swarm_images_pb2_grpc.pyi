@@ -163,8 +163,8 @@ class ImageDirectoryStub:
     def __new__(cls, channel: _aio.Channel) -> ImageDirectoryAsyncStub: ...
     LocateImage: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.LocateImageRequest, _swarm_images_pb2.ImageLocation]
     """Fails unless the caller has a task with the image, or is to hold it."""
-    AuthorizeRead: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.AuthorizeReadRequest, _swarm_images_pb2.BlobDigests]
-    """Returns the blobs that the caller may send to another node."""
+    AuthorizeRead: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.AuthorizeReadRequest, _swarm_images_pb2.AuthorizeReadResponse]
+    """Fails unless the caller may send a blob to another node."""
     ReportBlobs: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.BlobsByStack, _swarm_images_pb2.BlobsByStack]
     """Takes the blobs that the caller has, and returns those that it must keep."""
 
@@ -175,8 +175,8 @@ class ImageDirectoryAsyncStub(ImageDirectoryStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     LocateImage: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.LocateImageRequest, _swarm_images_pb2.ImageLocation]  # type: ignore[assignment]
     """Fails unless the caller has a task with the image, or is to hold it."""
-    AuthorizeRead: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.AuthorizeReadRequest, _swarm_images_pb2.BlobDigests]  # type: ignore[assignment]
-    """Returns the blobs that the caller may send to another node."""
+    AuthorizeRead: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.AuthorizeReadRequest, _swarm_images_pb2.AuthorizeReadResponse]  # type: ignore[assignment]
+    """Fails unless the caller may send a blob to another node."""
     ReportBlobs: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.BlobsByStack, _swarm_images_pb2.BlobsByStack]  # type: ignore[assignment]
     """Takes the blobs that the caller has, and returns those that it must keep."""
 
@@ -196,8 +196,8 @@ class ImageDirectoryServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _swarm_images_pb2.AuthorizeReadRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_swarm_images_pb2.BlobDigests, _abc.Awaitable[_swarm_images_pb2.BlobDigests]]:
-        """Returns the blobs that the caller may send to another node."""
+    ) -> _typing.Union[_swarm_images_pb2.AuthorizeReadResponse, _abc.Awaitable[_swarm_images_pb2.AuthorizeReadResponse]]:
+        """Fails unless the caller may send a blob to another node."""
 
     @_abc_1.abstractmethod
     def ReportBlobs(

@@ -3261,11 +3261,14 @@ class NodeDescription(_message.Message):
     STORAGE_DRIVER_FIELD_NUMBER: _builtins.int
     SUBNETS_FIELD_NUMBER: _builtins.int
     FIREWALL_PROBLEMS_FIELD_NUMBER: _builtins.int
+    IMAGE_PORT_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     engine_version: _builtins.str
     container_runtime: _builtins.str
     """such as "containerd 1.6.20"; empty: missing or unresponsive"""
     storage_driver: _builtins.str
+    image_port: _builtins.int
+    """on the data address, for swarm images; 0: the node cannot hold any"""
     @_builtins.property
     def platform(self) -> Global___Platform: ...
     @_builtins.property
@@ -3295,10 +3298,11 @@ class NodeDescription(_message.Message):
         storage_driver: _builtins.str = ...,
         subnets: _abc.Iterable[_builtins.str] | None = ...,
         firewall_problems: _abc.Iterable[_builtins.str] | None = ...,
+        image_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "platform", b"platform", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "image_port", b"image_port", "platform", b"platform", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

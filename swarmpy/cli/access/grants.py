@@ -30,7 +30,8 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 ROLES: Final = click.Choice([role.value for role in Role])
 NEVER: Final = "never"
 QUOTA_HELP: Final = (
-    f"The most that each stack may use, such as replicas=20,cpus=4,memory=8g. `{UNLIMITED}` removes one of these."
+    f"The most that each stack may use, such as replicas=20,cpus=4,memory=8g,images=20g. `{UNLIMITED}` removes one "
+    "of these; images then have the default of 10g."
 )
 MANAGERS_WARNING: Final = (
     f"adding `--allow {ExceptionKind.MANAGERS}`, because the swarm has no workers. A task that escapes "

@@ -16,6 +16,7 @@ from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.parsing.images import without_digest
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ class ServiceImageResolver:
             SwarmError: INVALID_ARGUMENT if the image name is invalid or the user's Docker config cannot be read.
         """
         image = spec.task.container.image
-        if not image or "@" in image:
+        if not image or "@" in image or is_swarm_image(image):
             return spec
         kept = image if before is None else _previous_if_same_name(image, before.task.container.image)
         is_known = before is not None and kept is not None
@@ -84,13 +85,13 @@ class ServiceImageResolver:
         Raises:
             SwarmError: as for `resolve`.
         """
-        if self._policy is not ResolveImagePolicy.ALWAYS:
+        if self._policy is not ResolveImagePolicy.ALWAYS or is_swarm_image(spec.task.container.image):
             return spec
         return await self.resolve(_with_image(spec, without_digest(spec.task.container.image)), spec)
 
     async def credentials(self, spec: ServiceSpec) -> RegistryAuth | None:
         """Return the registry credentials to send with the service, or None."""
-        if not self._with_auth or not spec.task.container.image:
+        if not self._with_auth or not spec.task.container.image or is_swarm_image(spec.task.container.image):
             return None
         from swarmpy.cli.image.credentials import auth_for
         from swarmpy.registry.reference import parse_reference

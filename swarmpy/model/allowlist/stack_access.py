@@ -23,6 +23,7 @@ from swarmpy.model.network import PREDEFINED, NetworkSpec
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import STACK_LABEL, Mount, NetworkAttachment, ServiceSpec
 from swarmpy.model.states import MountType
+from swarmpy.model.swarm_image import belongs_to, is_swarm_image
 from swarmpy.model.template import without_owner
 from swarmpy.model.volume import OWNER_LABEL
 
@@ -93,6 +94,8 @@ class StackAccess:
 
     def _service_needs(self, spec: ServiceSpec) -> Iterator[Need]:
         container = spec.task.container
+        if is_swarm_image(container.image) and not belongs_to(container.image, self.stack):
+            yield Need("task.container.image", "a swarm image of another stack", hint="upload it for this stack")
         yield from self._placement_needs(spec)
         yield from self._label_needs("task.container.labels", container.labels)
         for number, mount in enumerate(container.mounts):

@@ -18,8 +18,10 @@ from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.docker_json.identifiers import layer_file
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import VOLUME_DRIVER_PREFIX, NodeDescription
+from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.node_settings import read_registry_settings
+from swarmpy.security.identity import Identity
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.containerd.client import ContainerdConnection
@@ -40,11 +42,13 @@ from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.image.access import ANY_USER, ImageUser
 from swarmpy.worker.image.components import ImageComponents, build_image_components
+from swarmpy.worker.image.peers import ImagePeers
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.image.types import Image, ProgressCallback, RootfsSnapshot
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import check_permitted
+from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.templates import expand_assignment
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback
@@ -62,7 +66,14 @@ class LazyImageStore:
     """This node's image store, opened on first use, when containerd is up and a storage driver can be chosen."""
 
     def __init__(
-        self, client: ContainerdConnection, state_dir: Path, driver: str, *, clock: Clock, rng: random.Random
+        self,
+        client: ContainerdConnection,
+        state_dir: Path,
+        driver: str,
+        *,
+        clock: Clock,
+        rng: random.Random,
+        peers: ImagePeers | None = None,
     ) -> None:
         """
         Args:
@@ -71,6 +82,7 @@ class LazyImageStore:
         self._client = client
         self._state_dir = state_dir
         self._driver = driver
+        self._peers = peers
         self._clock = clock
         self._rng = rng
         self._components: ImageComponents | None = None
@@ -96,7 +108,7 @@ class LazyImageStore:
                 driver = await choose_driver(self._client, self._state_dir, self._driver)
                 registry = read_registry_settings(self._state_dir)
                 self._components = build_image_components(
-                    self._client, driver, registry, clock=self._clock, rng=self._rng
+                    self._client, driver, registry, clock=self._clock, rng=self._rng, peers=self._peers
                 )
             return self._components
 
@@ -108,7 +120,8 @@ class LazyImageStore:
 
     async def prefetch(self, reference: str, auth: Credentials | None, stack: str) -> None:
         """Pull a missing image for a stack's task that is about to come to this node."""
-        await (await self.open()).ensure(reference, auth=auth, for_service=True, stack=stack)
+        if not is_swarm_image(reference):  # other nodes send those only once the task is here
+            await (await self.open()).ensure(reference, auth=auth, for_service=True, stack=stack)
 
     async def ensure(
         self,
@@ -174,6 +187,8 @@ class ContainerSubsystem:
         rng: random.Random,
         file: NodeConfigFile,
         on_volume_change: VolumeChangeCallback,
+        managers: ManagerConnection,
+        identity: Callable[[], Identity | None],
     ) -> None:
         """
         Args:
@@ -182,9 +197,11 @@ class ContainerSubsystem:
             tasks: returns this node's service tasks and standalone containers.
             processes: runs slow operations on a container's files.
             file: the node's config file.
+            identity: returns the node's identity, or None outside a cluster.
         """
         self.client = ContainerdConnection.connect(socket, containerd_namespace(state_dir))
-        self.images = LazyImageStore(self.client, state_dir, driver, clock=clock, rng=rng)
+        self.peers = ImagePeers(self.client, managers, identity)
+        self.images = LazyImageStore(self.client, state_dir, driver, clock=clock, rng=rng, peers=self.peers)
         self.volume_drivers = VolumeDrivers(tuple(map(Path, file.volume_plugins)), clock, on_volume_change)
         plugin_mounts = PluginMounts(state_dir / "run" / "volumes", self.volume_drivers)
         self.volume_mounts = VolumeMounts(VolumeStore(state_dir, clock, on_volume_change), plugin_mounts=plugin_mounts)

@@ -2,8 +2,9 @@
 
 The node enforces this, not the manager. Managers may inspect the node, free its disk space and enter service tasks,
 which they created. They may read and replace named volumes, which a service could mount anyway. They may upgrade and
-reboot the node, unless its node.toml has opted out. They may not run, enter or stop standalone containers, replace
-images with their own data, or change the node's membership. SECURITY.md has the same list for administrators.
+reboot the node, unless its node.toml has opted out. They may store the blobs of swarm images, which are named only by
+their digests. They may not run, enter or stop standalone containers, replace images with their own data, or change the
+node's membership. SECURITY.md has the same list for administrators.
 """
 
 from __future__ import annotations
@@ -110,6 +111,10 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "NodeBackups/VerifyBackup": None,
     "NodeBackups/RestoreFiles": None,
     "NodeBackups/LoadDump": None,
+    "NodeImageCopies/PrepareUpload": None,
+    "NodeImageCopies/WriteBlob": None,
+    "NodeImageCopies/VerifyUpload": None,
+    "NodeImageCopies/HoldImage": None,
     "NodeReleases/CheckUpload": None,
     "NodeReleases/UploadArchive": None,
     "NodeReleases/DiscardArchive": None,

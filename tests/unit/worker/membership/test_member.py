@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
@@ -45,6 +46,7 @@ class FakeTaskRuntime:
     rebooter: FakeRebooter = field(default_factory=FakeRebooter)
     networks: None = None
     api: None = None
+    image_copies: None = None
     kernel_tables: tuple[()] = ()
 
     def __getattr__(self, name: str) -> Any:
@@ -52,6 +54,9 @@ class FakeTaskRuntime:
 
     async def describe(self) -> NodeDescription:
         return NodeDescription(hostname="w1", capabilities=(Capability.PROCESS,))
+
+    def serve_images(self, identity: object) -> AbstractAsyncContextManager[int]:
+        return nullcontext(0)
 
     def set_network_keys(self, ring: KeyRing) -> None:
         """No network of this node is encrypted."""

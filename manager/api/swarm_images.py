@@ -1,0 +1,211 @@
+"""The SwarmImages gRPC service: uploads, lists and removes the images that the swarm keeps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import swarm_images_pb2 as pb
+from swarmpy.api.v1 import swarm_images_pb2_grpc
+from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import require_role, unfiltered, visible
+from swarmpy.manager.api.preconditions import checked_request_id
+from swarmpy.manager.images import plan
+from swarmpy.manager.images.documents import parse_image
+from swarmpy.manager.images.limits import check_platforms, check_stack_limits
+from swarmpy.manager.policy.swarm_images import ImageUse, holders, image_uses, ready_holders
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.watch import CompactedError
+from swarmpy.model import features
+from swarmpy.model.access import Role
+from swarmpy.model.node import Node
+from swarmpy.model.quota import quota_on
+from swarmpy.model.swarm_image import DEFAULT_QUOTA_BYTES, DOMAIN, SwarmImage, SwarmImageStatus
+from swarmpy.rpc.convert import fill
+
+if TYPE_CHECKING:
+    from swarmpy.client.node_client import NodeClient
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+SECOND_COPY_TIMEOUT_S: Final = 600.0
+_MIN_DIGEST_PREFIX: Final = 4
+
+
+class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
+    """`connect` opens the calls to a node, given its id."""
+
+    def __init__(
+        self, store: ApiStore, clock: Clock, connect: Callable[[str], AbstractAsyncContextManager[NodeClient]]
+    ) -> None:
+        self._store, self._clock, self._connect = store, clock, connect
+
+    async def ListSwarmImages(self, request: pb.ListSwarmImagesRequest, context: Any) -> pb.ListSwarmImagesResponse:
+        view, response = self._store.view(), pb.ListSwarmImagesResponse()
+        images = (
+            view.find(SWARM_IMAGES, "stack", request.stack) if request.HasField("stack") else view.all(SWARM_IMAGES)
+        )
+        uses = image_uses(unfiltered(view)) if images else {}
+        for image in sorted(images, key=lambda one: (-one.pushed_at, one.id)):
+            fill(response.images.add(), _status(view, image, uses.get(image.id, ())))
+        return response
+
+    async def BeginUpload(self, request: pb.BeginUploadRequest, context: Any) -> pb.BeginUploadResponse:
+        caller, view = current_caller(), unfiltered(self._store.view())
+        if not caller.may(Role.DEPLOYER, request.stack):
+            raise caller.denied("upload images", Role.DEPLOYER, request.stack[:100])
+        require_feature_level(get_cluster(view), "swarm images", features.SWARM_IMAGES)
+        image = parse_image(
+            request.stack, request.name, request.documents, request.fingerprint, request.content_digests
+        )
+        stored = view.get(SWARM_IMAGES, image.id)
+        if stored is not None and stored.stack != image.stack:
+            raise SwarmError(Code.ALREADY_EXISTS, f"{image.id} belongs to another stack: choose another name")
+        if stored is not None and ready_holders(view, stored):
+            await self._store.update(partial(self._store_upload, image, ""))
+            return pb.BeginUploadResponse(image_id=image.id)
+        check_platforms(view, image)
+        failures: list[tuple[Node, SwarmError]] = []
+        for node in plan.rank_nodes(view, stored or image)[: plan.MAX_ATTEMPTS]:
+            await self._store.update(partial(self._store_upload, image, node.id))
+            try:
+                async with self._connect(node.id) as calls:
+                    known = sorted(plan.known_layers(unfiltered(self._store.view()), image))
+                    missing = await calls.image_copies.prepare(image, request.documents, known)
+                return pb.BeginUploadResponse(image_id=image.id, node_id=node.id, missing=missing)
+            except SwarmError as error:
+                failures.append((node, error))
+        if stored is None and failures:
+            await self._store.update(lambda tx: _discard_unfinished(tx, image.id))
+        raise _no_node_error(image, failures)
+
+    def _store_upload(self, image: SwarmImage, node_id: str, tx: Transaction) -> None:
+        caller, now_s, stored = current_caller(), self._clock.now(), tx.get(SWARM_IMAGES, image.id)
+        expires_at = now_s + plan.NEW_IMAGE_GRACE_S
+        if stored is not None:
+            tx.update(SWARM_IMAGES, replace(stored, upload_node=node_id, expires_at=stored.expires_at and expires_at))
+            return
+        default_bytes = 0 if caller.is_admin else DEFAULT_QUOTA_BYTES
+        check_stack_limits(tx, image, quota_on(caller.grants, image.stack).image_bytes or default_bytes)
+        tx.create(SWARM_IMAGES, replace(image, created_at=now_s, upload_node=node_id, expires_at=expires_at))
+
+    async def CommitUpload(self, request: pb.CommitUploadRequest, context: Any) -> pb.CommitUploadResponse:
+        view = self._store.view()
+        image = require_role(view, SWARM_IMAGES, _find_upload(view, request.image_id))
+        if node_id := image.upload_node:
+            known = plan.known_layers(view, image)
+            async with self._connect(node_id) as calls:
+                await calls.image_copies.verify(image, [one for one in image.layers if one.digest not in known])
+
+        def commit(tx: Transaction) -> None:
+            stored = _find_upload(tx, image.id)
+            with_node = tuple(filter(None, dict.fromkeys((*stored.holders, node_id))))
+            if not with_node:
+                raise SwarmError(Code.UNAVAILABLE, f"{image.id} has just lost its holders: try again", retryable=False)
+            tx.update(SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), upload_node="", holders=with_node))
+
+        await self._store.update(commit)
+        await wait_with_timeout(self._clock, SECOND_COPY_TIMEOUT_S, self._wait_for_copies(image.id))
+        view = self._store.view()
+        image = _find_upload(view, image.id)
+        response = pb.CommitUploadResponse()
+        fill(response.status, _status(view, image, image_uses(unfiltered(view)).get(image.id, ())))
+        if len(ready_holders(view, image)) == 1 and len(view.all(NODES)) > 1:
+            reason = image.problem or "no other node is up, runs containers and has a release with swarm images"
+            response.warnings.append(f"only one node holds {image.id} so far: {reason}")
+        return response
+
+    async def _wait_for_copies(self, image_id: str) -> None:
+        while True:
+            with self._store.watch(SWARM_IMAGES, NODES) as watch:
+                view = unfiltered(self._store.view())
+                image = view.get(SWARM_IMAGES, image_id)
+                if image is None or image.problem or not plan.new_holders(view, image):
+                    return
+                try:
+                    await watch.next()
+                except CompactedError:
+                    continue  # the next pass reads the state again
+
+    async def RemoveSwarmImage(self, request: pb.RemoveSwarmImageRequest, context: Any) -> pb.RemoveSwarmImageResponse:
+        def remove(tx: Transaction) -> str:
+            image = require_role(tx, SWARM_IMAGES, _find(visible(tx), request.ref))
+            uses = image_uses(tx).get(image.id, set())
+            if current := [use for use in uses if use.is_current]:
+                raise precondition(f"{image.id} is used by {_describe(current)}: update or remove that first")
+            if uses and not request.force:
+                raise precondition(
+                    f"{image.id} is needed to roll back {_describe(uses)}: use --force to give up those versions"
+                )
+            tx.delete(SWARM_IMAGES, image.id)
+            return image.id
+
+        image_id = await self._store.update(remove, request_id=checked_request_id(request))
+        return pb.RemoveSwarmImageResponse(image_id=image_id)
+
+
+def _status(view: StoreView, image: SwarmImage, uses: Collection[ImageUse]) -> SwarmImageStatus:
+    return SwarmImageStatus(
+        image=image,
+        holders=tuple(node.name for node in holders(view, image)),
+        ready_holders=tuple(node.name for node in ready_holders(view, image)),
+        users=_visible_names([use for use in uses if use.is_current]),
+        earlier_users=_visible_names([use for use in uses if use._replace(is_current=True) not in uses]),
+    )
+
+
+def _visible_names(uses: Collection[ImageUse]) -> tuple[str, ...]:
+    return tuple(sorted({use.service for use in uses if current_caller().may(Role.VIEWER, use.stack)}))
+
+
+def _describe(uses: Collection[ImageUse]) -> str:
+    names = _visible_names(uses)
+    return f"service {', '.join(names[:5])}" if names else "a service of another stack"
+
+
+def _find(view: StoreView, ref: str) -> SwarmImage:
+    """Return the image with a reference, in which the domain, the name or the end of the digest may be left out."""
+    name, _, digest = ref.removeprefix(f"{DOMAIN}/").rpartition("@")
+    prefix = digest.removeprefix("sha256:")
+    matches = [
+        image
+        for image in view.all(SWARM_IMAGES)
+        if len(prefix) >= _MIN_DIGEST_PREFIX
+        and image.digest.startswith(f"sha256:{prefix}")
+        and (not name or image.id.startswith(f"{DOMAIN}/{name}@"))
+    ]
+    if not matches:
+        raise not_found(f"the swarm has no image {ref[:300]}: give a digest from `swarmpy image ls --swarm`")
+    if len(matches) > 1:
+        raise invalid(f"{len(matches)} images match {ref}: give a full reference, such as {matches[0].id}")
+    return matches[0]
+
+
+def _find_upload(view: StoreView, image_id: str) -> SwarmImage:
+    if (image := view.get(SWARM_IMAGES, image_id)) is None:
+        raise not_found(f"the upload of {image_id[:300]} has expired or was removed: upload the image again")
+    return image
+
+
+def _discard_unfinished(tx: Transaction, image_id: str) -> None:
+    if (image := tx.get(SWARM_IMAGES, image_id)) and not image.is_complete:
+        tx.delete(SWARM_IMAGES, image_id)
+
+
+def _no_node_error(image: SwarmImage, failures: Sequence[tuple[Node, SwarmError]]) -> SwarmError:
+    if not failures:
+        return precondition(
+            f"no node can hold {image.id}: that needs a node that is up, runs containers, and has a release with swarm "
+            "images; see `swarmpy node ls`, and upgrade older nodes with `swarmpy swarm upgrade`"
+        )
+    reasons = "; ".join(f"node {node.name}: {error.message}" for node, error in failures)
+    return SwarmError(failures[0][1].code, f"no node could take the image: {reasons}", retryable=False)

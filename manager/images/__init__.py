@@ -1,0 +1,1 @@
+"""Swarm images: uploads, the choice of holders, replication and expiry."""

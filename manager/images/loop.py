@@ -1,0 +1,134 @@
+"""The leader's loop that keeps enough copies of each swarm image, and removes the images that have expired."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Container
+from functools import cache, partial
+from typing import Any, Final
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.aio.cancellation import race
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.manager.images import plan
+from swarmpy.manager.policy.swarm_images import image_uses
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.model.node import Node
+from swarmpy.model.swarm_image import SwarmImage
+
+POLL_INTERVAL_S: Final = 10.0
+"""Services are polled, because they change often and only decide when an image expires."""
+RETRY_DELAY_S: Final = 20.0
+MAX_COPIES_AT_ONCE: Final = 8
+MAX_PROBLEM_LENGTH: Final = 600
+
+_log: Final = structlog.get_logger()
+
+
+class ImageReplicator:
+    """Adds holders and gives them up. `hold` has a node, given by its id, fetch a copy of an image."""
+
+    def __init__(self, store: Store, clock: Clock, hold: Callable[[str, SwarmImage], Awaitable[None]]) -> None:
+        self._store, self._clock, self._hold = store, clock, hold
+        self._copying: dict[str, str] = {}
+        """The image that is being copied, by stack. A stack's images share layers, so they take turns."""
+        self._copy_ended = asyncio.Event()
+        self._retry_at_s: dict[str, float] = {}
+        self._failed_at_s: dict[str, float] = {}
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            await keep_watching("swarm images", self._store, partial(self._follow, group), SWARM_IMAGES, NODES)
+
+    async def _follow(self, group: asyncio.TaskGroup, watch: Watch) -> None:
+        while True:
+            watch.drain()
+            self._copy_ended.clear()
+            if self._store.view().all(SWARM_IMAGES):
+                self._start_copies(group)
+                await self._reconcile()
+            await race(watch.wait(), self._wait_for_copy_end(), self._clock.sleep(POLL_INTERVAL_S))
+
+    async def _wait_for_copy_end(self) -> None:
+        await self._copy_ended.wait()
+
+    async def _reconcile(self) -> None:
+        uses_at: Callable[[Any], Container[str]] = cache(image_uses)  # once for each view or transaction
+
+        def desired(view: StoreView, image: SwarmImage) -> SwarmImage | None:
+            if image.id not in self._copying.values():  # an earlier leader's copy
+                image = replace(image, new_holder="")
+            return plan.reconciled(view, image, is_used=image.id in uses_at(view), now_s=self._clock.now())
+
+        def write(tx: Transaction, image_id: str) -> None:
+            if (image := tx.get(SWARM_IMAGES, image_id)) is None:
+                return
+            if (wanted := desired(tx, image)) is None:
+                _log.info("swarm_image_expired", image=image_id)
+                tx.delete(SWARM_IMAGES, image_id)
+            elif wanted != image:
+                tx.update(SWARM_IMAGES, wanted)
+
+        view = self._store.view()
+        await self._store.update_each([one.id for one in view.all(SWARM_IMAGES) if desired(view, one) != one], write)
+
+    def _start_copies(self, group: asyncio.TaskGroup) -> None:
+        view, now_s = self._store.view(), self._clock.monotonic()
+        self._retry_at_s = {image_id: at_s for image_id, at_s in self._retry_at_s.items() if at_s > now_s}
+        for image in sorted(view.all(SWARM_IMAGES), key=lambda one: -one.pushed_at):
+            if len(self._copying) >= MAX_COPIES_AT_ONCE:
+                return
+            if image.stack in self._copying or image.id in self._retry_at_s:
+                continue
+            if nodes := sorted(plan.new_holders(view, image), key=lambda node: self._failed_at_s.get(node.id, 0.0)):
+                self._copying[image.stack] = image.id
+                group.create_task(self._add_holder(image, nodes[: plan.MAX_ATTEMPTS]))
+
+    async def _add_holder(self, image: SwarmImage, nodes: list[Node]) -> None:
+        problems = []
+        try:
+            for node in nodes:
+                if not (problem := await self._copy_to(node, image)):
+                    return
+                problems.append(problem)
+            self._retry_at_s[image.id] = self._clock.monotonic() + RETRY_DELAY_S
+            await self._change(image, lambda _: {"new_holder": "", "problem": problems[0][:MAX_PROBLEM_LENGTH]})
+        finally:
+            del self._copying[image.stack]
+            self._copy_ended.set()
+
+    async def _copy_to(self, node: Node, image: SwarmImage) -> str:
+        """Make a node a holder, or return why that failed."""
+        await self._change(image, lambda _: {"new_holder": node.id})
+        try:
+            await self._hold(node.id, image)
+        except SwarmError as error:
+            _log.warning("swarm_image_copy_failed", image=image.id, node=node.name, reason=error.message)
+            self._failed_at_s[node.id] = self._clock.monotonic()
+            return f"node {node.name} could not take a copy: {error.message}"
+        _log.info("swarm_image_copied", image=image.id, node=node.name)
+        self._failed_at_s.pop(node.id, None)
+        await self._change(
+            image,
+            lambda stored: {
+                "holders": tuple(dict.fromkeys((*stored.holders, node.id))),
+                "new_holder": "",
+                "problem": "",
+            },
+        )
+        return ""
+
+    async def _change(self, image: SwarmImage, fields: Callable[[SwarmImage], dict[str, Any]]) -> None:
+        def write(tx: Transaction) -> None:
+            stored = tx.get(SWARM_IMAGES, image.id)
+            if stored is not None and stored.is_complete:  # it may have been removed, and its upload begun again
+                tx.update(SWARM_IMAGES, replace(stored, **fields(stored)))
+
+        await self._store.update(write)

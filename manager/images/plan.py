@@ -1,0 +1,143 @@
+"""Decisions about swarm images: where copies go, which are surplus, who may read them, and when they expire. Pure.
+
+A copy is added before another is given up. Here node `a` is drained, and later `b` fails:
+
+    holders   a         b      c      next step
+    a b       drained   up     up     c fetches a copy, from a or b
+    a b c     drained   up     up     a is surplus, and deletes its copy after its next report
+    b c       drained   down   up     a fetches a copy: a drained node is better than none
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.policy.swarm_images import can_hold, holders, nodes_with_tasks, ready_holders
+from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.node import Node
+from swarmpy.model.states import Availability, NodeRole, NodeState
+from swarmpy.model.swarm_image import COPIES, SwarmImage
+
+NEW_IMAGE_GRACE_S: Final = 24 * 3600.0
+"""How long an unfinished upload, or an image that no service has used yet, is kept."""
+UNUSED_GRACE_S: Final = 3600.0
+"""How long an image is kept after the last version that needed it is gone."""
+MAX_ATTEMPTS: Final = 3
+"""How many nodes are tried in a row for one copy."""
+
+
+def rank_nodes(view: StoreView, image: SwarmImage) -> list[Node]:
+    """Return the nodes that could take a copy now, best first. The best already have most of its layers."""
+    running, sizes = nodes_with_tasks(view), {layer.digest: layer.size_bytes for layer in image.layers}
+    shared: defaultdict[str, set[str]] = defaultdict(set)
+    for other in view.find(SWARM_IMAGES, "stack", image.stack):
+        digests = sizes.keys() & {layer.digest for layer in other.layers}
+        for node_id in (*other.holders, other.upload_node, *running.get(other.id, ())):
+            shared[node_id] |= digests
+    held = Counter(node_id for other in view.all(SWARM_IMAGES) for node_id in other.holders)
+    with_stack = {node_id for other in view.find(SWARM_IMAGES, "stack", image.stack) for node_id in other.holders}
+
+    def rank(node: Node) -> tuple[bool, bool, int, bool, bool, int, str]:
+        shared_bytes = sum(sizes[digest] for digest in shared[node.id])
+        is_leaving, is_manager = _is_drained(node) or node.is_cordoned, node.role is NodeRole.MANAGER
+        is_resumed = node.id == image.upload_node
+        return not is_resumed, is_leaving, -shared_bytes, node.id not in with_stack, is_manager, held[node.id], node.id
+
+    return sorted((node for node in view.all(NODES) if _is_candidate(node)), key=rank)
+
+
+def new_holders(view: StoreView, image: SwarmImage) -> list[Node]:
+    """Return the candidates for one more copy, best first; none if it has enough, or there is nothing to copy from."""
+    ready = ready_holders(view, image)
+    if not image.is_complete or sum(not _is_drained(node) for node in ready) >= COPIES:
+        return []
+    if not ready and not any(map(_is_candidate, _nodes_running(view, image))):
+        return []
+
+    def helps(node: Node) -> bool:
+        return _is_candidate(node) and node.id not in image.holders and (len(ready) < COPIES or not _is_drained(node))
+
+    return list(filter(helps, rank_nodes(view, image))) if any(map(helps, view.all(NODES))) else []
+
+
+def reconciled(view: StoreView, image: SwarmImage, *, is_used: bool, now_s: float) -> SwarmImage | None:
+    """Return an image without its removed and surplus holders and with its expiry, or None if it has expired."""
+    expires_at = 0.0 if is_used else image.expires_at or now_s + UNUSED_GRACE_S
+    if expires_at and expires_at <= now_s:
+        return None
+    kept = holders(view, image)
+    settled = [node for node in kept if node.state is NodeState.READY and not _is_drained(node)]
+    if len(settled) >= COPIES:
+        kept, image = settled[:COPIES], replace(image, problem="")
+    return replace(image, holders=tuple(node.id for node in kept), expires_at=expires_at)
+
+
+def known_layers(view: StoreView, image: SwarmImage) -> set[str]:
+    """Return the digests of an image's layers that its stack has already proven to have, with the same diff ID.
+
+    Any other layer must be uploaded and verified, even if a node has it: knowing a digest gives no right to a layer.
+    """
+    complete = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_complete)
+    proven = {(layer.digest, layer.size_bytes, layer.diff_id) for other in complete for layer in other.layers}
+    return {layer.digest for layer in image.layers if (layer.digest, layer.size_bytes, layer.diff_id) in proven}
+
+
+def readable_digests(view: StoreView, image: SwarmImage, node_id: str) -> set[str] | None:
+    """Return the blobs of an image that a node may fetch, or None if it has no business with the image."""
+    if not image.is_complete:
+        return known_layers(view, image) if node_id == image.upload_node else None
+    if node_id in _keepers(image) or node_id in nodes_with_tasks(view).get(image.id, ()):
+        return {blob.digest for blob in image.blobs}
+    return None
+
+
+def sources(view: StoreView, image: SwarmImage) -> list[Node]:
+    """Return the nodes to fetch from: holders, nodes that run the image, and holders of images with common layers."""
+    digests = {layer.digest for layer in image.layers}
+    stack_images = sorted(view.find(SWARM_IMAGES, "stack", image.stack), key=lambda other: -other.pushed_at)
+    related = (other for other in stack_images if any(layer.digest in digests for layer in other.layers))
+    nodes = (*holders(view, image), *_nodes_running(view, image), *(n for one in related for n in holders(view, one)))
+    return list({node.id: node for node in nodes if node.state is not NodeState.DOWN and can_hold(node)}.values())
+
+
+def after_report(view: StoreView, image: SwarmImage, node_id: str, digests: Collection[str]) -> SwarmImage:
+    """Return an image, given the blobs of its stack that a node has.
+
+    A holder may have lost its copy with its disk. A node that has joined again may have the only one.
+    """
+    has_all = all(blob.digest in digests for blob in image.blobs)
+    if node_id in image.holders and not has_all:
+        return replace(image, holders=tuple(one for one in image.holders if one != node_id))
+    if node_id not in image.holders and has_all and image.is_complete and not ready_holders(view, image):
+        return replace(image, holders=(*image.holders, node_id))
+    return image
+
+
+def blobs_to_keep(view: StoreView, node_id: str) -> Mapping[str, set[str]]:
+    """Return the digests that a node must keep, by stack."""
+    kept: defaultdict[str, set[str]] = defaultdict(set)
+    for image in view.all(SWARM_IMAGES):
+        if node_id in _keepers(image):
+            kept[image.stack].update(blob.digest for blob in image.blobs)
+    return kept
+
+
+def _keepers(image: SwarmImage) -> tuple[str, ...]:
+    return (*image.holders, image.upload_node, image.new_holder)
+
+
+def _nodes_running(view: StoreView, image: SwarmImage) -> list[Node]:
+    return [node for one in sorted(nodes_with_tasks(view).get(image.id, ())) if (node := view.get(NODES, one))]
+
+
+def _is_candidate(node: Node) -> bool:
+    return node.state is NodeState.READY and can_hold(node)
+
+
+def _is_drained(node: Node) -> bool:
+    return node.spec.availability is Availability.DRAIN

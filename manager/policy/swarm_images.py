@@ -1,0 +1,86 @@
+"""The services that need each swarm image, and the state of its copies. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from swarmpy.manager.policy.history import kept_specs
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, SWARM_IMAGES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import is_hook_job, owner_name
+from swarmpy.model.node import Node
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.states import NodeState
+from swarmpy.model.swarm_image import SwarmImage, is_swarm_image
+from swarmpy.model.task import Task
+
+
+class ImageUse(NamedTuple):
+    """A service that needs an image: now, or else only to return to an earlier version."""
+
+    service: str
+    stack: str
+    is_current: bool
+
+
+def image_uses(view: StoreView) -> dict[str, set[ImageUse]]:
+    """Return the uses of each swarm image that has any, by its id."""
+    uses: defaultdict[str, set[ImageUse]] = defaultdict(set)
+    services = view.all(SERVICES)
+    earlier = (*filter(None, (service.previous_spec for service in services)), *kept_specs(view))
+    running = {task.service_version_id for task in _live_tasks(view)}
+    for users, is_current in (
+        ((service.spec for service in services), True),
+        ((version for version in view.all(SERVICE_VERSIONS) if version.id in running), True),
+        (earlier, False),
+    ):
+        for user in users:
+            if is_swarm_image(image_id := user.task.container.image):
+                name = owner_name(user.name) if is_hook_job(user.name) else user.name
+                uses[image_id].add(ImageUse(name, user.labels.get(STACK_LABEL, ""), is_current))
+    return dict(uses)
+
+
+def nodes_with_tasks(view: StoreView) -> dict[str, set[str]]:
+    """Return the nodes that have a task with each swarm image that has not stopped, by the image's id."""
+    nodes: defaultdict[str, set[str]] = defaultdict(set)
+    for task in _live_tasks(view):
+        if task.node_id and (version := view.get(SERVICE_VERSIONS, task.service_version_id)):
+            nodes[version.task.container.image].add(task.node_id)
+    return dict(nodes)
+
+
+def _live_tasks(view: StoreView) -> Iterator[Task]:
+    """Yield the tasks with swarm images that have not stopped."""
+    versions = {
+        one.id: one.service_id for one in view.all(SERVICE_VERSIONS) if is_swarm_image(one.task.container.image)
+    }
+    for service_id in set(versions.values()):
+        for task in view.find(TASKS, "service_id", service_id):
+            if task.service_version_id in versions and not task.state.is_stopped:
+                yield task
+
+
+def holders(view: StoreView, image: SwarmImage) -> list[Node]:
+    """Return the holders of an image that are still in the swarm."""
+    return [node for node_id in image.holders if (node := view.get(NODES, node_id))]
+
+
+def ready_holders(view: StoreView, image: SwarmImage) -> list[Node]:
+    """Return the holders that are not down. One that is restarting is expected back at once."""
+    return [node for node in holders(view, image) if node.state is not NodeState.DOWN]
+
+
+def can_hold(node: Node) -> bool:
+    """Return whether a node runs containers and a release with swarm images."""
+    return bool(node.description.image_port)
+
+
+def last_copies(view: StoreView, node: Node) -> list[SwarmImage]:
+    """Return the images that services need, and that this node holds while no other holder is up."""
+    held = [image for image in view.all(SWARM_IMAGES) if node.id in image.holders]
+    only = [image for image in held if all(other.id == node.id for other in ready_holders(view, image))]
+    uses = image_uses(view) if only else {}
+    return sorted((image for image in only if image.id in uses), key=lambda image: image.id)

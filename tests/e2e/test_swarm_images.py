@@ -1,0 +1,89 @@
+"""Swarm images on real nodes: uploads, fetches between nodes, and the loss of holders."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.spec import Placement
+from tests.support.images import Entry, ImageBuilder, busybox_image, digest_of
+from tests.support.overlay_swarm import OverlaySwarm, service
+from tests.support.swarm_images import upload
+from tests.support.users import in_stack
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers", "ip", "nft")]
+
+
+def web(image_id, node):
+    spec = in_stack("shop", service("web"))
+    container = replace(spec.task.container, image=image_id)
+    placement = Placement(constraints=(f"node.hostname=={node.name}",))
+    return replace(spec, task=replace(spec.task, container=container, placement=placement))
+
+
+def version(text):
+    return busybox_image(files=[Entry("version", text)])
+
+
+async def refusal(call):
+    with pytest.raises(SwarmError) as caught:
+        await call
+    return caught.value
+
+
+async def check_that_an_upload_resumes(client):
+    image = version(os.urandom(12 << 20))
+
+    def cut(blob, done_bytes):
+        if done_bytes > 11 << 20:
+            raise SwarmError(Code.INVALID_ARGUMENT, "cut")
+
+    assert (await refusal(upload(client, "shop", image, name="big", on_progress=cut))).message == "cut"
+    resumed = await upload(client, "shop", image, name="big")
+    assert resumed.sent_layers == 1 and resumed.sent_bytes < 12 << 20
+    await client.swarm_images.remove(resumed.status.image.id)
+
+
+async def check_that_a_digest_gives_no_access(client, image):
+    """The nodes have these layers for the stack `shop`."""
+    assert (await refusal(upload(client, "blog", image, layers={}))).code is Code.NOT_FOUND
+    zeros = {digest: bytes(len(image.blobs[digest])) for digest in image.layers}
+    assert (await refusal(upload(client, "blog", image, layers=zeros))).code is Code.CORRUPT
+    chain_text = " ".join(image.diff_ids).encode()
+    for data, diff_id in ((bytes(1024), image.diff_ids[0]), (chain_text, digest_of(chain_text))):
+        forged = ImageBuilder().raw_layer(data, diff_id=diff_id).build()
+        assert "is not the archive" in (await refusal(upload(client, "blog", forged))).message
+    assert await client.swarm_images.available("blog") == []
+    assert (await upload(client, "blog", image)).sent_layers == 2
+
+
+async def test_an_image_is_uploaded_once_and_survives_prunes_and_its_holders():
+    async with OverlaySwarm(3) as swarm:
+        client, images = swarm.client, swarm.client.swarm_images
+        first = await upload(client, "shop", version(b"1"))
+        assert (first.sent_layers, len(first.status.ready_holders), first.warnings) == (2, 2, ())
+        assert sorted(first.status.holders) == [node.name for node in swarm.workers]
+        second = await upload(client, "shop", version(b"2"))
+        assert second.sent_layers == 1 and second.sent_bytes < 1000
+        await check_that_an_upload_resumes(client)
+        await check_that_a_digest_gives_no_access(client, version(b"1"))
+
+        for node in swarm.workers:
+            await node.cli("image", "prune", "--all", "--force")
+        image_id = second.status.image.id
+        outsider = await swarm.manager.cli("image", "pull", image_id, check=False)
+        assert "only the images of its own service tasks" in outsider.err
+        await client.services.create(web(image_id, swarm.manager))
+        (task,) = await swarm.running("shop_web", 1)
+        assert swarm.run_in(task, "cat", "/version").stdout == "2"
+
+        lost, other = swarm.workers
+        await lost.cli("swarm", "leave")
+
+        async def has_new_holders():
+            return all(set(one.ready_holders) == {other.name, swarm.manager.name} for one in await images.list("shop"))
+
+        await swarm.until(has_new_holders, what="the lost copies are replaced")

@@ -1,0 +1,195 @@
+"""The blobs that this node keeps for the swarm. Each stack has a containerd lease, which no prune can remove.
+
+containerd stores a blob once, whoever has added it. A stack *has* a blob only if the blob is in the stack's lease, and
+it gets there in two ways: the stack uploads all its bytes, or the leader states that the stack has done so before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import uuid
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import aclosing
+from typing import Final
+
+from swarmpy.archive.compression import decompress_stream
+from swarmpy.clock import Clock
+from swarmpy.digest import hex_digest
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.swarm_image import ImageBlob
+from swarmpy.registry.manifests import Descriptor
+from swarmpy.units import human_bytes
+from swarmpy.worker.containerd.client import ContainerdConnection
+from swarmpy.worker.containerd.content import ContentWriter
+from swarmpy.worker.containerd.types import LeaseResource, content_resource
+from swarmpy.worker.image.fetch import PullSource, abort_ingest, fetch_blob, retry_while_locked
+from swarmpy.worker.image.types import classify_error
+
+STACK_LABEL: Final = "swarmpy.images-of-stack"
+"""The label of a stack's lease. Its value is the stack's name after a slash, since containerd drops empty labels."""
+_CONTENT: Final = content_resource("").type
+_INGEST: Final = "ingests"
+_TAR_BLOCK_BYTES: Final = 512
+
+
+class HeldBlobs:
+    """The blobs of each stack in one containerd namespace."""
+
+    def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
+        self._client, self._clock = client, clock
+
+    async def present(self) -> dict[str, set[str]]:
+        """Return the digests that each stack has."""
+        leases = await self._client.leases.list(f'labels."{STACK_LABEL}"')
+        stored = {blob.digest for blob in await self._client.content.list()} if leases else set()
+        stacks = (lease.labels[STACK_LABEL].removeprefix("/") for lease in leases)
+        return {stack: await self._leased(stack) & stored for stack in stacks}
+
+    async def missing(self, stack: str, blobs: Collection[ImageBlob]) -> list[ImageBlob]:
+        """Return those of the blobs that a stack does not have."""
+        await self._open(stack)
+        leased = await self._leased(stack)
+        return [one for one in blobs if one.digest not in leased or not await self._client.content.exists(one.digest)]
+
+    async def offset(self, stack: str, blob: ImageBlob) -> int:
+        """Return the number of bytes that an interrupted upload of a blob has stored."""
+        ref = _upload_ref(stack, blob)
+        return sum(one.offset for one in await self._client.content.list_ingests() if one.ref == ref)
+
+    async def put(self, stack: str, document: bytes) -> None:
+        """Store a manifest or config."""
+        client = await self._open(stack)
+        await client.leases.add(client.lease, content_resource(f"sha256:{hashlib.sha256(document).hexdigest()}"))
+        await client.content.put(document)
+
+    async def fetch(self, stack: str, source: PullSource, blob: ImageBlob) -> None:
+        """Take a blob that the stack is known to own, from `source` unless this node has it."""
+        client = await self._open(stack)
+        await client.leases.add(client.lease, content_resource(blob.digest))
+        if not await client.content.exists(blob.digest):
+            wanted = Descriptor(blob.media_type, blob.digest, blob.size_bytes)
+            await fetch_blob(client, source, wanted, {}, lambda done_bytes: None, self._clock)
+
+    async def write(self, stack: str, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
+        """Store the bytes of a blob from `offset` on. If they end early, they are kept for another attempt.
+
+        Raises:
+            SwarmError: CORRUPT if they do not match its digest or size; RESOURCE_EXHAUSTED if the disk is full.
+        """
+        client, ref = await self._open(stack), _upload_ref(stack, blob)
+
+        async def attempt() -> None:
+            # Given a digest that it has, containerd would accept the write without seeing its bytes.
+            async with client.content.write(ref) as writer:
+                await _append(writer, blob, offset, chunks)
+                await _commit(client, writer, blob)
+
+        try:
+            await retry_while_locked(attempt, self._clock)
+        except SwarmError as error:
+            failure = classify_error(error, f"layer {blob.digest}")
+            if not failure.retryable:
+                await abort_ingest(client, ref)
+            raise failure from error
+        if blob.digest not in await self._leased(stack):
+            raise _corrupt_error(blob, "its bytes have another digest")
+
+    async def verify_layer(self, layer: ImageBlob, max_bytes: int) -> None:
+        """Raise CORRUPT unless a layer has its size and diff ID.
+
+        Nodes skip a layer whose snapshot exists, so a false diff ID would give an image the files of another.
+        """
+        if (await self._client.content.info(layer.digest)).size_bytes != layer.size_bytes:
+            raise _corrupt_error(layer, "it has another size than the manifest declares")
+        found, size_bytes = hashlib.sha256(), 0
+        async with aclosing(decompress_stream(self._client.content.read(layer.digest), f"layer {layer.digest}")) as tar:
+            async for data in tar:
+                await asyncio.to_thread(found.update, data)
+                size_bytes += len(data)
+                if size_bytes > max_bytes:
+                    raise SwarmError(
+                        Code.RESOURCE_EXHAUSTED,
+                        f"layer {layer.digest} exceeds {human_bytes(max_bytes)} when unpacked: make it smaller, or "
+                        "raise max_unpacked_layer in the nodes' configuration",
+                    )
+        # A snapshot's name is the digest of a short text, which must not pass for a layer.
+        if f"sha256:{found.hexdigest()}" != layer.diff_id or 0 < size_bytes < _TAR_BLOCK_BYTES:
+            raise _corrupt_error(layer, f"it is not the archive {layer.diff_id} that the image declares")
+
+    async def retain(self, stacks: Collection[str], kept: Mapping[str, Collection[str]]) -> None:
+        """Release these stacks' blobs and unfinished writes, apart from those whose digests are in `kept`."""
+        has_released = False
+        for stack in stacks:
+            lease = _lease_id(stack)
+            if stack not in kept:
+                await self._client.leases.delete(lease, sync=True)
+                continue
+            for resource in await self._client.leases.resources(lease):
+                if _digest_of(resource) not in kept[stack]:
+                    await self._client.leases.remove(lease, resource)
+                    has_released = True
+        if has_released:
+            await _collect_garbage(self._client)
+
+    async def _open(self, stack: str) -> ContainerdConnection:
+        """Return a client whose writes go into a stack's lease."""
+        await self._client.leases.ensure(_lease_id(stack), {STACK_LABEL: f"/{stack}"})
+        return self._client.with_lease(_lease_id(stack))
+
+    async def _leased(self, stack: str) -> set[str]:
+        return {one.id for one in await self._client.leases.resources(_lease_id(stack)) if one.type == _CONTENT}
+
+
+async def _append(writer: ContentWriter, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
+    """Write the chunks that start at `offset`. An earlier attempt may have stored some of them since then."""
+    if not 0 <= offset <= writer.offset:
+        raise SwarmError(Code.UNAVAILABLE, f"the start of layer {blob.digest} is no longer on the node: try again")
+    async for chunk in chunks:
+        if offset + len(chunk) > blob.size_bytes:
+            raise _corrupt_error(blob, f"it has more than the {blob.size_bytes} bytes that the manifest declares")
+        await writer.write(chunk[writer.offset - offset :])
+        offset += len(chunk)
+    if writer.offset != blob.size_bytes:
+        raise SwarmError(
+            Code.UNAVAILABLE,
+            f"layer {blob.digest} ended after {writer.offset} of {blob.size_bytes} bytes: try again, or build or "
+            "export the image again",
+        )
+
+
+async def _commit(client: ContainerdConnection, writer: ContentWriter, blob: ImageBlob) -> None:
+    """Commit a write. containerd adds the digest that the bytes really have to the lease, even if it had the blob."""
+    try:
+        digest = await writer.commit(size=blob.size_bytes)
+    except SwarmError as error:
+        if error.code is not Code.ALREADY_EXISTS:
+            raise
+        return
+    if digest != blob.digest:
+        await client.leases.remove(client.lease, content_resource(digest))
+        await _collect_garbage(client)
+
+
+async def _collect_garbage(client: ContainerdConnection) -> None:
+    """Have containerd free unreferenced blobs now. It has no call for that, but does so when a lease is deleted."""
+    lease = await client.leases.create(f"swarmpy-collect-{uuid.uuid4().hex}")
+    await client.leases.delete(lease.id, sync=True)
+
+
+def _lease_id(stack: str) -> str:
+    return f"swarmpy-images-{hex_digest(stack)[:32]}"
+
+
+def _upload_ref(stack: str, blob: ImageBlob) -> str:
+    """Each stack has its own ref, so that none can complete, or spoil, the bytes that another has sent."""
+    return f"{_lease_id(stack)}-{blob.digest}"
+
+
+def _digest_of(resource: LeaseResource) -> str:
+    """Return the digest of a blob, or of the one that a write is for, whose ref ends with it."""
+    return resource.id.rpartition("-")[2] if resource.type == _INGEST else resource.id
+
+
+def _corrupt_error(layer: ImageBlob, problem: str) -> SwarmError:
+    return SwarmError(Code.CORRUPT, f"layer {layer.digest} is damaged: {problem}; build or export the image again")

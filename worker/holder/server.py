@@ -1,0 +1,77 @@
+"""The port on which this node serves the blobs of swarm images to other nodes, over mutual TLS."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Container
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import grpc.aio
+import structlog
+
+from swarmpy.addresses import TASK_PORTS, Address
+from swarmpy.api.v1 import swarm_images_pb2 as pb
+from swarmpy.api.v1 import swarm_images_pb2_grpc
+from swarmpy.errors import Code, SwarmError
+from swarmpy.rpc.dial import SPARE_DESCRIPTORS, server_options
+from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
+from swarmpy.rpc.tls import live_server_credentials
+from swarmpy.security.identity import Identity
+from swarmpy.security.names import from_alternative_names
+from swarmpy.worker.containerd.client import ContainerdConnection
+from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
+
+PORTS: Final = TASK_PORTS[:-101:-1]
+"""The last ports of the range that firewalls already allow between nodes. The first that is free is used."""
+MAX_CONNECTIONS: Final = 512
+MAX_REQUEST_BYTES: Final = 4096
+
+_log: Final = structlog.get_logger()
+
+
+class ImagePeerServicer(swarm_images_pb2_grpc.ImagePeerServicer):
+    """Sends a blob to any node that the leader allows to read it."""
+
+    def __init__(self, client: ContainerdConnection, managers: ManagerConnection, cluster_id: str) -> None:
+        self._client, self._managers, self._cluster_id = client, managers, cluster_id
+
+    async def ReadBlob(self, request: pb.ReadBlobRequest, context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler
+        reader = from_alternative_names(context.auth_context().get("x509_subject_alternative_name", ()))
+        if reader is None or reader.cluster_id != self._cluster_id:
+            raise SwarmError(Code.PERMISSION_DENIED, "only the nodes of this swarm may read its images")
+        query = pb.AuthorizeReadRequest(image_id=request.image_id, reader_node_id=reader.node_id, digest=request.digest)
+
+        async def authorize(channel: grpc.aio.Channel) -> None:
+            await swarm_images_pb2_grpc.ImageDirectoryStub(channel).AuthorizeRead(query, timeout=CALL_DEADLINE_S)
+
+        await self._managers.request(authorize)
+        async for data in self._client.content.read(request.digest, request.offset):
+            await context.write(pb.BlobChunk(data=data))
+
+
+@asynccontextmanager
+async def serve_peers(
+    servicer: ImagePeerServicer, identity: Callable[[], Identity], host: str, taken: Container[int]
+) -> AsyncIterator[int]:
+    """Serve during the block, and yield the port; 0 if none is free.
+
+    Args:
+        taken: the ports of running tasks, which the kernel forwards without a socket.
+    """
+    options = dict(server_options(MAX_CONNECTIONS + SPARE_DESCRIPTORS))
+    options["grpc.max_receive_message_length"] = MAX_REQUEST_BYTES
+    server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(),), options=tuple(options.items()))
+    swarm_images_pb2_grpc.add_ImagePeerServicer_to_server(servicer, server)
+    port = next((one for one in PORTS if one not in taken and _listen(server, Address(host, one), identity)), 0)
+    if not port:
+        _log.warning("swarm_images_not_served", reason=f"cannot listen on {host}, ports {PORTS[-1]} to {PORTS[0]}")
+    async with serving(server, 0.0):
+        yield port
+
+
+def _listen(server: grpc.aio.Server, address: Address, identity: Callable[[], Identity]) -> bool:
+    try:
+        server.add_secure_port(str(address), live_server_credentials(identity))
+    except RuntimeError:
+        return False
+    return True
