@@ -49,6 +49,7 @@ from swarmpy.manager.api.tunnels.registry import TunnelRegistry
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.autoscaler.loop import Autoscaler
 from swarmpy.manager.backups.calls import ResticCalls
+from swarmpy.manager.backups.image_source import ImageSource
 from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
 from swarmpy.manager.ca.authority import CertificateAuthority
@@ -100,7 +101,6 @@ from swarmpy.manager.transfers.sources import MoveSource, Source, UploadedSource
 from swarmpy.manager.user_port import GatewaySupervisor
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
 from swarmpy.model.seed import SEED_FILE
-from swarmpy.model.swarm_image import SwarmImage
 from swarmpy.model.volume_transfer import TransferKind
 from swarmpy.security.identity import ReloadingIdentity
 
@@ -370,7 +370,7 @@ class Manager:
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
                 AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
-                AuxiliaryLoop.SWARM_IMAGES: lambda: ImageReplicator(store, clock, self._hold_image),
+                AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
                 AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
                 # The servers hold on to these, so they are reused, and reset themselves when they stop.
                 AuxiliaryLoop.STATS: lambda: self._stats,
@@ -399,9 +399,10 @@ class Manager:
         async with open_node_client(self._settings.state_dir, node_id) as node:
             return await node.order_reboot(boot_id)
 
-    async def _hold_image(self, node_id: str, image: SwarmImage) -> None:
-        async with open_node_client(self._settings.state_dir, node_id) as node:
-            await node.image_copies.hold(image)
+    def _create_image_replicator(self) -> ImageReplicator:
+        connect = partial(open_node_client, self._settings.state_dir)
+        source = ImageSource(self._store, self._clock, self._backup_calls.open, connect)
+        return ImageReplicator(self._store, self._clock, source.copy_to)
 
     def _supervise(self, loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]) -> AuxiliaryLoops:
         return AuxiliaryLoops(loops, self._loop_failures, self._settings.identity.node_id, self._clock)

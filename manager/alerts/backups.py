@@ -50,6 +50,14 @@ def _problems(status: BackupStatus, now: float) -> Iterator[tuple[Condition, str
     last = f"the last good backup was made {_age(status, now)}" if status.latest else "there is no backup yet"
     if error := status.problem or status.backup.error:
         yield Condition.BACKUP_FAILED, f"failed to back up {label}", error, f"{retry}; {last}", status.backup.ended_at
+    elif status.image_error:
+        yield (
+            Condition.BACKUP_FAILED,
+            "lacks swarm images that are in use",
+            status.image_error,
+            retry,
+            status.backup.ended_at,
+        )
     elif status.retention_error:
         fix = f"{retry}; for an append-only target, use `--backup-keep forever`"
         summary = f"cannot delete the expired backups of {label}"

@@ -8,7 +8,10 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
+from msgspec.structs import replace
+
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.backups.images import HeldImage, save_images
 from swarmpy.model.backup import BackupPoint, SavedBackup
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.backup_target import RepositoryAccess
@@ -30,7 +33,8 @@ class BackupCalls(Protocol):
     async def list_points(self, repository: RepositoryAccess) -> list[BackupPoint]:
         """Return the backups, oldest first."""
 
-    async def save_state(self, state: RepositoryAccess, keep_s: float) -> SavedBackup: ...
+    async def save_state(self, state: RepositoryAccess, keep_s: float, images: Sequence[HeldImage]) -> SavedBackup:
+        """Save the images and then the swarm's state. An image that cannot be saved is only reported in the result."""
 
     async def save_volumes(
         self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
@@ -77,11 +81,11 @@ class ResticCalls:
         self._queries = asyncio.Semaphore(MAX_QUERIES)
 
     async def open_target(self, state: RepositoryAccess, *, is_read_only: bool) -> None:
-        async with self._queries, self._open(state) as repository:
+        async with self._queries, self.open(state) as repository:
             await (repository.points() if is_read_only else repository.prepare(may_create=True))
 
     async def list_points(self, repository: RepositoryAccess) -> list[BackupPoint]:
-        async with self._queries, self._open(repository) as opened:
+        async with self._queries, self.open(repository) as opened:
             try:
                 return await opened.points()
             except SwarmError as error:
@@ -89,15 +93,17 @@ class ResticCalls:
                     return []
                 raise
 
-    async def save_state(self, state: RepositoryAccess, keep_s: float) -> SavedBackup:
+    async def save_state(self, state: RepositoryAccess, keep_s: float, images: Sequence[HeldImage]) -> SavedBackup:
         async def produce(write: Write) -> None:
             async with aclosing(self._snapshot()) as chunks:
                 async for chunk in chunks:
                     await write(chunk)
 
-        async with self._open(state) as repository:
+        async with self.open(state) as repository:
             await repository.prepare(may_create=False)
-            return await repository.finish_backup(await repository.save_stream(produce), keep_s)
+            bundles, image_error = await save_images(repository, images, self._connect)
+            saved = await repository.finish_backup(await repository.save_stream(produce, bundles), keep_s)
+            return replace(saved, image_error=image_error)
 
     async def save_volumes(
         self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
@@ -110,7 +116,7 @@ class ResticCalls:
             async with self._connect(node_id) as node:
                 await node.backups.verify(repository, point, prune=prune)
         else:
-            async with self._open(repository) as opened:
+            async with self.open(repository) as opened:
                 await opened.verify(point, prune=prune)
 
     async def create_empty(self, node_id: str, volume: str, labels: Mapping[str, str]) -> None:
@@ -139,5 +145,5 @@ class ResticCalls:
         async with self._connect(node_id) as node:
             return not any(one.size_bytes for one in await node.volumes.list(sizes=True) if one.name == volume)
 
-    def _open(self, access: RepositoryAccess) -> AbstractAsyncContextManager[Repository]:
+    def open(self, access: RepositoryAccess) -> AbstractAsyncContextManager[Repository]:
         return open_repository(access, self._state_dir, self._node_name())

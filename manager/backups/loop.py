@@ -16,6 +16,7 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import Covered, coverage
+from swarmpy.manager.backups.images import images_in_use
 from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, VOLUME_TRANSFERS
@@ -132,5 +133,5 @@ class BackupRunner:
         if job.node_id:
             saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id)
         else:
-            saved = [await self._calls.save_state(repositories[0], policy.keep_s)]
+            saved = [await self._calls.save_state(repositories[0], policy.keep_s, images_in_use(self._store.view()))]
         return {status.id: one for status, one in zip(statuses, saved, strict=True)}

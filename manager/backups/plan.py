@@ -98,7 +98,9 @@ def retired(status: BackupStatus, has_target: bool, now: float) -> BackupStatus 
 
 def _unscheduled(status: BackupStatus) -> BackupStatus:
     backup, trial = (WorkStatus(requested=one.requested, served=one.requested) for one in (status.backup, status.trial))
-    return replace(status, schedule="", problem="", retention_error="", overdue_at=0.0, backup=backup, trial=trial)
+    return replace(
+        status, schedule="", problem="", retention_error="", image_error="", overdue_at=0.0, backup=backup, trial=trial
+    )
 
 
 def with_work(status: BackupStatus, work: BackupWork, **fields: float | str) -> BackupStatus:
@@ -120,7 +122,13 @@ def ended(status: BackupStatus, work: BackupWork, served: int, error: str, now: 
 def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> BackupStatus:
     """Return a status with the result of a backup, given the status that `ended` has returned."""
     overdue_at = status.backup.next_at + duration_s + OVERDUE_AFTER_S
-    return replace(status, latest=saved.point, retention_error=saved.retention_error, overdue_at=overdue_at)
+    return replace(
+        status,
+        latest=saved.point,
+        retention_error=saved.retention_error,
+        image_error=saved.image_error,
+        overdue_at=overdue_at,
+    )
 
 
 def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered]) -> bool:

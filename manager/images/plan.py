@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.swarm_images import can_hold, holders, nodes_with_tasks, ready_holders
-from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
+from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.node import Node
 from swarmpy.model.states import Availability, NodeRole, NodeState
@@ -56,7 +56,7 @@ def new_holders(view: StoreView, image: SwarmImage) -> list[Node]:
     ready = ready_holders(view, image)
     if not image.is_complete or sum(not _is_drained(node) for node in ready) >= COPIES:
         return []
-    if not ready and not any(map(_is_candidate, _nodes_running(view, image))):
+    if not (ready or view.all(BACKUP_TARGETS) or any(map(_is_candidate, _nodes_running(view, image)))):
         return []
 
     def helps(node: Node) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
@@ -163,12 +163,16 @@ class NodeImageCopies:
         return (await self._call(self._stub.PrepareUpload, request, _COPY_TIMEOUT_S)).missing
 
     async def write(self, image_id: str, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
-        async def requests() -> AsyncIterator[pb.BlobChunk]:
-            yield pb.BlobChunk(image_id=image_id, blob=pb.ImageBlob(digest=blob.digest), offset=offset)
-            async for chunk in chunks:
-                yield pb.BlobChunk(data=chunk)
+        first = pb.BlobChunk(image_id=image_id, blob=pb.ImageBlob(digest=blob.digest), offset=offset)
+        await self._call.upload(self._stub.WriteBlob, _write_requests(first, chunks), _WRITE_TIMEOUT_S)
 
-        await self._call.upload(self._stub.WriteBlob, requests(), _WRITE_TIMEOUT_S)
+    async def restore(self, stack: str, blob: ImageBlob, chunks: AsyncIterator[bytes]) -> None:
+        first = pb.BlobChunk(stack=stack)
+        fill(first.blob, blob)
+        await self._call.upload(self._stub.RestoreBlob, _write_requests(first, chunks), _WRITE_TIMEOUT_S)
+
+    def read(self, digest: str) -> AsyncGenerator[bytes, None]:
+        return self._call.stream(lambda: self._stub.ReadCopy(pb.ImageBlob(digest=digest)), lambda one: one.data)
 
     async def verify(self, image: SwarmImage, unverified: Sequence[ImageBlob]) -> None:
         request = pb.VerifyUploadRequest()
@@ -181,3 +185,9 @@ class NodeImageCopies:
         request = pb.HoldImageRequest()
         fill(request.image, image)
         await self._call(self._stub.HoldImage, request, _COPY_TIMEOUT_S)
+
+
+async def _write_requests(first: pb.BlobChunk, chunks: AsyncIterator[bytes]) -> AsyncIterator[pb.BlobChunk]:
+    yield first
+    async for chunk in chunks:
+        yield pb.BlobChunk(data=chunk)

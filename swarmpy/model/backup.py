@@ -77,10 +77,16 @@ def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[Back
 
 
 class SavedBackup(Model, frozen=True):
-    """The result of a successful backup. `retention_error` is why expired backups could not be deleted afterwards."""
+    """The result of a successful backup.
+
+    Attributes:
+        retention_error: why expired backups could not be deleted afterwards.
+        image_error: why a backup of the swarm's state lacks some of the swarm images that its services use.
+    """
 
     point: BackupPoint
     retention_error: str = ""
+    image_error: str = ""
 
 
 class RestoredBackup(Model, frozen=True):
@@ -160,6 +166,7 @@ class BackupState(enum.StrEnum):
     OK = "ok"
     FAILED = "failed"
     OVERDUE = "overdue"
+    IMAGES_MISSING = "images missing"
     TRIAL_FAILED = "trial restore failed"
     RETENTION_FAILED = "retention failed"
 
@@ -195,6 +202,7 @@ class BackupStatus(Model, frozen=True):
     updated_at: float = 0.0
     problem: str = ""
     labels: dict[str, str] = {}
+    image_error: str = ""
 
     @property
     def name(self) -> str:
@@ -208,7 +216,7 @@ class BackupStatus(Model, frozen=True):
     @property
     def error(self) -> str:
         """The most serious of its errors, if any."""
-        return self.problem or self.backup.error or self.trial.error or self.retention_error
+        return self.problem or self.backup.error or self.image_error or self.trial.error or self.retention_error
 
     def work(self, kind: BackupWork) -> WorkStatus:
         return self.backup if kind is BackupWork.BACKUP else self.trial
@@ -221,6 +229,7 @@ class BackupStatus(Model, frozen=True):
             BackupState.RUNNING: self.backup.running_since,
             BackupState.FAILED: self.problem or self.backup.error,
             BackupState.OVERDUE: now >= self.overdue_at,
+            BackupState.IMAGES_MISSING: self.image_error,
             BackupState.TRIAL_FAILED: self.trial.error,
             BackupState.RETENTION_FAILED: self.retention_error,
             BackupState.OK: self.latest,

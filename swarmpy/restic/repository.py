@@ -2,6 +2,9 @@
 
 Only a snapshot with the tag `backup` is a backup. Pause mode also saves a `warm-up` snapshot before it pauses the
 tasks, so that little is left to save during the pause.
+
+The swarm's repository also has `bundle` snapshots, with the blobs of swarm images. A bundle has a tag for each of its
+digests, and a name. Each backup that needs the bundle has that name as a tag, and the bundle expires with the last one.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -35,9 +39,11 @@ MIN_KEPT: Final = 3
 _MAX_CLOCK_ERROR_S: Final = 30.0
 _MAX_IDS_PER_COMMAND: Final = 1000
 _QUERY_RETRIES: Final = 2
-_BACKUP, _WARM_UP, _STREAM = "backup", "warm-up", "stream"
+_BACKUP, _WARM_UP, _STREAM, _BUNDLE = "backup", "warm-up", "stream", "bundle"
 _STREAM_FILE: Final = "data"
 _RUN_TAG_PREFIX: Final = "run-"
+_BUNDLE_TAG_PREFIX: Final = "bundle-"
+_DIGEST_TAG_PREFIX: Final = "sha256:"
 _READ_STREAM: Final = 'cat "$1" && test -s "$2"'
 """Succeeds only if the stream's producer has confirmed its end. A plain pipe also ends when the producer dies."""
 
@@ -49,6 +55,15 @@ _log: Final = structlog.get_logger()
 class _Summary(Model, frozen=True):
     total_bytes_processed: int = 0
     snapshot_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Bundle:
+    """A stream with some blobs of swarm images. Unlike the snapshot's id, its name survives `restic repair`."""
+
+    name: str
+    point: BackupPoint
+    digests: frozenset[str]
 
 
 class Snapshot(Model, frozen=True):
@@ -71,6 +86,11 @@ class Snapshot(Model, frozen=True):
             run=next((tag for tag in self.tags if tag.startswith(_RUN_TAG_PREFIX)), ""),
         )
 
+    @property
+    def bundle_names(self) -> set[str]:
+        """The name of this bundle, or those of the bundles that this backup needs."""
+        return {tag for tag in self.tags if tag.startswith(_BUNDLE_TAG_PREFIX)}
+
 
 def expired(snapshots: Sequence[Snapshot], latest: BackupPoint, keep_s: float) -> list[str]:
     """Return the ids of the snapshots to delete after a backup. Those that users have made themselves are kept.
@@ -80,7 +100,10 @@ def expired(snapshots: Sequence[Snapshot], latest: BackupPoint, keep_s: float) -
     """
     backups = sorted((one for one in snapshots if _BACKUP in one.tags), key=lambda one: one.time)
     old = [one.id for one in backups[:-MIN_KEPT] if one.point.created_at < latest.created_at - keep_s]
-    return [*old, *(one.id for one in snapshots if _WARM_UP in one.tags)] if keep_s else []
+    deleted = set(old)
+    needed = {name for one in backups if one.id not in deleted for name in one.bundle_names}
+    unused = (one.id for one in snapshots if _BUNDLE in one.tags and needed.isdisjoint(one.bundle_names))
+    return [*old, *(one.id for one in snapshots if _WARM_UP in one.tags), *unused] if keep_s else []
 
 
 def abandoned(snapshots: Sequence[Snapshot], run: str) -> list[str]:
@@ -135,18 +158,47 @@ class Repository:
         points = (one.point for one in await self._snapshots() if _BACKUP in one.tags)
         return sorted(points, key=lambda point: point.created_at)
 
+    async def bundles(self) -> list[Bundle]:
+        """Return the bundles, oldest first."""
+        return [
+            Bundle(name, one.point, frozenset(tag for tag in one.tags if tag.startswith(_DIGEST_TAG_PREFIX)))
+            for one in sorted(await self._snapshots(), key=lambda one: one.time)
+            if _BUNDLE in one.tags
+            for name in one.bundle_names
+        ]
+
     async def save_directory(self, name: str, wrapper: Sequence[str], *, is_warm_up: bool = False) -> str:
         """Save a directory of the working directory that `wrapper` sets, and return the snapshot's id."""
         options = self._backup_options(_WARM_UP if is_warm_up else _BACKUP)
         return self._decode(await self._run(*options, name, wrapper=wrapper), _Summary).snapshot_id
 
-    async def save_stream(self, produce: Callable[[Write], Awaitable[None]]) -> str:
-        """Save what `produce` writes, and return the snapshot's id. There is none unless `produce` returns."""
+    async def save_stream(self, produce: Callable[[Write], Awaitable[None]], bundles: Collection[Bundle] = ()) -> str:
+        """Save what `produce` writes, and return the snapshot's id. There is none unless `produce` returns.
+
+        The `bundles` are kept for as long as this backup.
+        """
+        return await self._save_stream(produce, (_BACKUP, _STREAM), sorted(one.name for one in bundles))
+
+    async def save_bundle(self, digests: Sequence[str], produce: Callable[[Write], Awaitable[None]]) -> Bundle:
+        """Save what `produce` writes as the bundle of some blobs. It expires unless the next backup needs it."""
+        name = _BUNDLE_TAG_PREFIX + new_id(os.urandom)
+        snapshot_id = await self._save_stream(produce, (_BUNDLE, name), digests)
+        return Bundle(name, BackupPoint(id=snapshot_id), frozenset(digests))
+
+    async def _save_stream(
+        self, produce: Callable[[Write], Awaitable[None]], tags: Sequence[str], references: Sequence[str]
+    ) -> str:
+        """`references` are further tags, of which there may be too many for one argument."""
         read_end, write_end = os.pipe()
         os.set_blocking(write_end, False)
         with os.fdopen(read_end, "rb"), os.fdopen(write_end, "wb") as writer, memory_file() as confirmation:
             source = ("sh", "-c", _READ_STREAM, "sh", str(descriptor_path(read_end)), str(confirmation))
-            options = (*self._backup_options(_BACKUP, _STREAM), "--stdin-filename", _STREAM_FILE)
+            options = (
+                *self._backup_options(*tags),
+                *(f"--tag={one}" for one in references),
+                "--stdin-filename",
+                _STREAM_FILE,
+            )
             async with self._command.start(*options, "--stdin-from-command", "--", *source) as output:
                 await produce(partial(_write_all, write_end))
                 confirmation.write_text("complete")
@@ -187,17 +239,28 @@ class Repository:
         return self._command.start("dump", "--no-lock", point.id, _STREAM_FILE)
 
     async def verify(self, point: BackupPoint, *, prune: bool) -> None:
-        """Download and authenticate all data of a backup, and check that the other backups lack none.
+        """Download and authenticate all data of a backup and its bundles, and check that the other backups lack none.
 
         Args:
             prune: also free the space of deleted backups.
         """
         await self.prepare(may_create=False)
         discard_output = ("sh", "-c", 'exec "$@" >/dev/null', "sh")
-        await self._run("dump", "--no-cache", point.id, "/", wrapper=discard_output)
+        # Only the swarm's repository has bundles.
+        for snapshot_id in (point.id, *(() if self._access.volume else await self._bundle_ids(point))):
+            await self._run("dump", "--no-cache", snapshot_id, "/", wrapper=discard_output)
         await self._run("check")
         if prune:
             await self._run("prune", "--cleanup-cache")
+
+    async def _bundle_ids(self, point: BackupPoint) -> list[str]:
+        """Return the snapshots of the bundles that a backup needs. Raises if one has been deleted."""
+        snapshots = await self._snapshots()
+        needed = {name for one in snapshots if one.id == point.id for name in one.bundle_names}
+        ids = {name: one.id for one in snapshots if _BUNDLE in one.tags for name in one.bundle_names & needed}
+        if missing := needed - ids.keys():
+            raise precondition(f"{self._command.location} has lost the images in {min(missing)}: make a new backup")
+        return list(ids.values())
 
     def _backup_options(self, *tags: str) -> tuple[str, ...]:
         # Without grouping, the previous snapshot is the base for detecting changes even if another node made it.

@@ -222,7 +222,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "NodeImageCopies": {
         "WriteBlob": _on_node(Role.DEPLOYER, "upload images", Audit.CHANGES),  # the upload's row is audited
-        "PrepareUpload VerifyUpload HoldImage": replace(  # the leader calls these
+        "PrepareUpload VerifyUpload HoldImage ReadCopy RestoreBlob": replace(  # the leader calls these
             _on_node(Role.ADMIN, "manage a node's copies of images", Audit.CHANGES), user_port=False
         ),
     },

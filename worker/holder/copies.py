@@ -94,6 +94,15 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             await self._fetch(image, missing)
         return pb.ImageCopyResponse()
 
+    async def ReadCopy(self, request: pb.ImageBlob, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
+        await context.send_initial_metadata(())
+        async for data in self._client.content.read(request.digest):
+            await context.write(pb.BlobChunk(data=data))
+
+    async def RestoreBlob(self, requests: AsyncIterator[pb.BlobChunk], context: Any) -> pb.ImageCopyResponse:
+        """A call of its own, because the managers relay `WriteBlob` only for the layers of an upload."""
+        return await self.WriteBlob(requests, context)
+
     async def run(self) -> None:
         """Report at the start, and then regularly for as long as the node has anything to keep."""
         self._may_have_blobs.set()

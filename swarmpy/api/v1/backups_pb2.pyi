@@ -190,7 +190,9 @@ class SavedBackup(_message.Message):
 
     POINT_FIELD_NUMBER: _builtins.int
     RETENTION_ERROR_FIELD_NUMBER: _builtins.int
+    IMAGE_ERROR_FIELD_NUMBER: _builtins.int
     retention_error: _builtins.str
+    image_error: _builtins.str
     @_builtins.property
     def point(self) -> Global___BackupPoint: ...
     def __init__(
@@ -198,10 +200,11 @@ class SavedBackup(_message.Message):
         *,
         point: Global___BackupPoint | None = ...,
         retention_error: _builtins.str = ...,
+        image_error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["point", b"point", "retention_error", b"retention_error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_error", b"image_error", "point", b"point", "retention_error", b"retention_error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -337,6 +340,7 @@ class BackupStatus(_message.Message):
     UPDATED_AT_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    IMAGE_ERROR_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     volume: _builtins.str
     """empty: the swarm's state"""
@@ -351,6 +355,7 @@ class BackupStatus(_message.Message):
     version: _builtins.int
     updated_at: _builtins.float
     problem: _builtins.str
+    image_error: _builtins.str
     @_builtins.property
     def backup(self) -> Global___WorkStatus: ...
     @_builtins.property
@@ -378,10 +383,11 @@ class BackupStatus(_message.Message):
         updated_at: _builtins.float = ...,
         problem: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        image_error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "latest", b"latest", "trial", b"trial"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "id", b"id", "labels", b"labels", "latest", b"latest", "node", b"node", "overdue_at", b"overdue_at", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "stack", b"stack", "target", b"target", "trial", b"trial", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "id", b"id", "image_error", b"image_error", "labels", b"labels", "latest", b"latest", "node", b"node", "overdue_at", b"overdue_at", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "stack", b"stack", "target", b"target", "trial", b"trial", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -263,6 +263,16 @@ class NodeImageCopiesStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.HoldImageRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageCopyResponse.FromString,
                 _registered_method=True)
+        self.ReadCopy = channel.unary_stream(
+                '/swarmpy.api.v1.NodeImageCopies/ReadCopy',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageBlob.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobChunk.FromString,
+                _registered_method=True)
+        self.RestoreBlob = channel.stream_unary(
+                '/swarmpy.api.v1.NodeImageCopies/RestoreBlob',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobChunk.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageCopyResponse.FromString,
+                _registered_method=True)
 
 
 class NodeImageCopiesServicer:
@@ -296,6 +306,20 @@ class NodeImageCopiesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadCopy(self, request, context):
+        """Returns a blob, given only its digest, for a backup.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreBlob(self, request_iterator, context):
+        """Like WriteBlob, for any blob of a backup. The first chunk has `stack` and `blob`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_NodeImageCopiesServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -317,6 +341,16 @@ def add_NodeImageCopiesServicer_to_server(servicer, server):
             'HoldImage': grpc.unary_unary_rpc_method_handler(
                     servicer.HoldImage,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.HoldImageRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageCopyResponse.SerializeToString,
+            ),
+            'ReadCopy': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadCopy,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageBlob.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobChunk.SerializeToString,
+            ),
+            'RestoreBlob': grpc.stream_unary_rpc_method_handler(
+                    servicer.RestoreBlob,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobChunk.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageCopyResponse.SerializeToString,
             ),
     }
@@ -428,6 +462,60 @@ class NodeImageCopies:
             target,
             '/swarmpy.api.v1.NodeImageCopies/HoldImage',
             swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.HoldImageRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageCopyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadCopy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarmpy.api.v1.NodeImageCopies/ReadCopy',
+            swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageBlob.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobChunk.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreBlob(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/swarmpy.api.v1.NodeImageCopies/RestoreBlob',
+            swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.BlobChunk.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_swarm__images__pb2.ImageCopyResponse.FromString,
             options,
             channel_credentials,

@@ -104,6 +104,10 @@ class NodeImageCopiesStub:
     """Fails unless the node has every blob, and each layer matches its diff ID."""
     HoldImage: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.HoldImageRequest, _swarm_images_pb2.ImageCopyResponse]
     """Fetches a copy from other nodes."""
+    ReadCopy: _grpc.UnaryStreamMultiCallable[_swarm_images_pb2.ImageBlob, _swarm_images_pb2.BlobChunk]
+    """Returns a blob, given only its digest, for a backup."""
+    RestoreBlob: _grpc.StreamUnaryMultiCallable[_swarm_images_pb2.BlobChunk, _swarm_images_pb2.ImageCopyResponse]
+    """Like WriteBlob, for any blob of a backup. The first chunk has `stack` and `blob`."""
 
 @_typing.type_check_only
 class NodeImageCopiesAsyncStub(NodeImageCopiesStub):
@@ -117,6 +121,10 @@ class NodeImageCopiesAsyncStub(NodeImageCopiesStub):
     """Fails unless the node has every blob, and each layer matches its diff ID."""
     HoldImage: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.HoldImageRequest, _swarm_images_pb2.ImageCopyResponse]  # type: ignore[assignment]
     """Fetches a copy from other nodes."""
+    ReadCopy: _aio.UnaryStreamMultiCallable[_swarm_images_pb2.ImageBlob, _swarm_images_pb2.BlobChunk]  # type: ignore[assignment]
+    """Returns a blob, given only its digest, for a backup."""
+    RestoreBlob: _aio.StreamUnaryMultiCallable[_swarm_images_pb2.BlobChunk, _swarm_images_pb2.ImageCopyResponse]  # type: ignore[assignment]
+    """Like WriteBlob, for any blob of a backup. The first chunk has `stack` and `blob`."""
 
 class NodeImageCopiesServicer(metaclass=_abc_1.ABCMeta):
     """Served by nodes on node.sock, and called through tunnels: WriteBlob by the uploader, the others by the leader."""
@@ -151,6 +159,22 @@ class NodeImageCopiesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_swarm_images_pb2.ImageCopyResponse, _abc.Awaitable[_swarm_images_pb2.ImageCopyResponse]]:
         """Fetches a copy from other nodes."""
+
+    @_abc_1.abstractmethod
+    def ReadCopy(
+        self,
+        request: _swarm_images_pb2.ImageBlob,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_swarm_images_pb2.BlobChunk], _abc.AsyncIterator[_swarm_images_pb2.BlobChunk]]:
+        """Returns a blob, given only its digest, for a backup."""
+
+    @_abc_1.abstractmethod
+    def RestoreBlob(
+        self,
+        request_iterator: _MaybeAsyncIterator[_swarm_images_pb2.BlobChunk],
+        context: _ServicerContext,
+    ) -> _typing.Union[_swarm_images_pb2.ImageCopyResponse, _abc.Awaitable[_swarm_images_pb2.ImageCopyResponse]]:
+        """Like WriteBlob, for any blob of a backup. The first chunk has `stack` and `blob`."""
 
 def add_NodeImageCopiesServicer_to_server(servicer: NodeImageCopiesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -120,6 +120,9 @@ def _report(session: Session, status: BackupStatus, work: BackupWork) -> int:
         )
     if status.retention_error and work is BackupWork.BACKUP:
         session.warn(f"Warning: expired backups were not deleted: {status.retention_error}")
+    if status.image_error and work is BackupWork.BACKUP:
+        session.warn(f"Error: the backup lacks swarm images that are in use: {status.image_error}")
+        return 1
     return 0
 
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.manager.backups.images import HeldImage
 from swarmpy.model.backup import BackupPoint, SavedBackup
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.backup_target import RepositoryAccess
@@ -42,7 +43,7 @@ class BackupStore:
         await self._call("list", repository.volume)
         return self.points[repository.volume]
 
-    async def save_state(self, state: RepositoryAccess, keep_s: float) -> SavedBackup:
+    async def save_state(self, state: RepositoryAccess, keep_s: float, images: Sequence[HeldImage]) -> SavedBackup:
         started_at = self._clock.now()
         await self._call("save state")
         return self._save("", [], started_at, is_stream=True, run="")

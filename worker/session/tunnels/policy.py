@@ -115,6 +115,8 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "NodeImageCopies/WriteBlob": None,
     "NodeImageCopies/VerifyUpload": None,
     "NodeImageCopies/HoldImage": None,
+    "NodeImageCopies/ReadCopy": None,
+    "NodeImageCopies/RestoreBlob": None,
     "NodeReleases/CheckUpload": None,
     "NodeReleases/UploadArchive": None,
     "NodeReleases/DiscardArchive": None,

@@ -180,6 +180,15 @@ def test_retention_keeps_the_newest_backups_whatever_their_age():
     assert expired(snapshots, snapshots[-1].point, 10) == ["1"]
 
 
+def test_a_bundle_expires_with_the_last_backup_that_needs_it():
+    snapshots = [snapshot(name, 0, "bundle", f"bundle-{name}") for name in ("base", "old", "new", "abandoned")]
+    snapshots += [snapshot("1", 1, "backup", "bundle-base", "bundle-old")]
+    snapshots += [snapshot(str(at), at, "backup", "bundle-base", "bundle-new") for at in (2, 3, 1000)]
+    assert expired(snapshots, snapshots[-1].point, 10) == ["1", "old", "abandoned"]
+    assert expired(snapshots, snapshots[-1].point, 1000) == ["abandoned"]
+    assert expired(snapshots, snapshots[-1].point, 0) == []
+
+
 def test_a_failed_run_leaves_one_warm_up_and_none_of_its_backups():
     snapshots = [snapshot("good", 1, "backup", "run-1"), snapshot("earlier", 2, "warm-up", "run-2")]
     snapshots += [snapshot("first pass", 3, "warm-up", "run-3"), snapshot("partial", 4, "backup", "run-3")]
