@@ -51,6 +51,7 @@ nav:
           - databases.md
           - secrets.md
           - images.md
+          - swarm-images.md
       - Tools:
           - cli.md
           - remote-access.md

@@ -43,6 +43,7 @@ from swarmpy.worker.upgrade.servicer import NodeReleasesServicer
 
 if TYPE_CHECKING:
     from swarmpy.worker.executor.container.components import ContainerSubsystem
+    from swarmpy.worker.holder.copies import ImageCopies
 
 log = structlog.get_logger()
 
@@ -109,7 +110,8 @@ class Worker:
     def _serve_containers(self, server: grpc.aio.Server) -> None:
         api, machine = self._runtime.api, self._runtime.machine
         local, networks = self._runtime.local_networks, self._runtime.networks
-        if api is None or local is None or networks is None:
+        copies = self._runtime.image_copies
+        if api is None or local is None or networks is None or copies is None:
             reason = (
                 f"this node cannot run containers: {machine.missing.get(Capability.CONTAINER, '')}; `swarmpy node "
                 "ps` lists the service tasks on this node"
@@ -138,9 +140,14 @@ class Worker:
         containers_pb2_grpc.add_ContainersServicer_to_server(servicer, server)
         state_dir, parts = self._node_env.state_dir, api.containers
         images = ImageApi(parts.client, parts.images.components, state_dir / "run")
+        release = partial(self._release_copies, copies)
         images_pb2_grpc.add_ImagesServicer_to_server(
-            ImagesServicer(images, state_dir, events=self._runtime.events, clock=self._clock, rng=self._rng), server
+            ImagesServicer(
+                images, state_dir, on_prune_all=release, events=self._runtime.events, clock=self._clock, rng=self._rng
+            ),
+            server,
         )
+        swarm_images_pb2_grpc.add_NodeImageCopiesServicer_to_server(copies, server)
 
         tasks = self._runtime.tasks
         network_api = NetworkApi(local, api.manager, networks, tasks, self._runtime.events, self._clock)
@@ -148,8 +155,11 @@ class Worker:
         volumes = VolumeApi(parts.volume_catalog, reserved=partial(_volumes_of_idle_services, state_dir))
         volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(volumes), server)
         self._serve_volume_data(server, parts)
-        if (copies := self._runtime.image_copies) is not None:
-            swarm_images_pb2_grpc.add_NodeImageCopiesServicer_to_server(copies, server)
+
+    async def _release_copies(self, copies: ImageCopies) -> None:
+        """A node that has left keeps its copies of swarm images, which may be the last, until it is pruned."""
+        if self._membership.identity is None:
+            await copies.release_all()
 
     def _serve_volume_data(self, server: grpc.aio.Server, parts: ContainerSubsystem) -> None:
         from swarmpy.api.v1 import transfers_pb2_grpc

@@ -10,6 +10,7 @@ from swarmpy.manager.alerts import advice
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
+from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
 from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
@@ -114,6 +115,7 @@ def find_issues(
             _record(findings, "service", service, _check_replicas(view, service, down, now))
             _record(findings, "service", service, _check_update(view, service, now))
     findings.issues += backup_issues(view, now)
+    findings.issues += image_issues(view)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
 

@@ -32,6 +32,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_FAILED: 30.0,
     Condition.BACKUP_OVERDUE: 0.0,
     Condition.BACKUP_UNVERIFIED: 0.0,
+    Condition.IMAGE_COPIES_MISSING: 600.0,  # longer than a copy or a reboot takes
 }
 """The conditions that cause alerts, and how long each must last."""
 RESOLVE_AFTER_S: Final = 5.0

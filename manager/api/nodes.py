@@ -15,6 +15,7 @@ from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.maintenance.drain_impact import drain_impact
 from swarmpy.manager.policy.data_moves import node_warnings, replica_data
+from swarmpy.manager.policy.swarm_images import describe_last_copies
 from swarmpy.manager.policy.volume_users import only_copies
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES
@@ -61,7 +62,9 @@ class NodesApi:
         """Return warnings about the data and services that a new spec would affect, or the removal if it is None."""
         view = self._store.view()
         node = find_node(view, ref)
-        return node_warnings(view, node, None if spec is None else replace(node, spec=spec))
+        if spec is not None:
+            return node_warnings(view, node, replace(node, spec=spec))
+        return [*node_warnings(view, node, None), *filter(None, [describe_last_copies(view, node)])]
 
     def drain_impact(self, ref: str, *, moves_volumes: bool) -> DrainImpact:
         view = self._store.view()
@@ -128,6 +131,8 @@ def _check_no_data_is_abandoned(view: StoreView, node: Node) -> None:
             f"bring the node back and run `swarmpy node drain --move-volumes {node.name}`, restore the data on "
             "another node, or use --force to give it up"
         )
+    if images := describe_last_copies(view, node):
+        raise precondition(f"{images}: bring the node back, upload the image again, or use --force to give it up")
 
 
 def _check_promotion(view: StoreView, node: Node) -> None:

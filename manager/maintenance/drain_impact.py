@@ -8,13 +8,14 @@ from msgspec.structs import replace
 
 from swarmpy.manager.maintenance.reboot_plan import tasks_by_service
 from swarmpy.manager.policy.data_moves import bounded, has_no_other_node, node_warnings
+from swarmpy.manager.policy.swarm_images import can_hold, describe_last_copies
 from swarmpy.manager.policy.volume_users import only_copies
-from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import DrainImpact, Node
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, RestartCondition, UpdateOrder
+from swarmpy.model.states import Availability, NodeState, RestartCondition, UpdateOrder
 from swarmpy.model.task import Task
 
 
@@ -29,6 +30,9 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
     for service, tasks in tasks_by_service(view, node):
         if service.name.casefold() not in with_data and not has_no_other_node(view, service, node):
             warnings.append(_interruption(view, node, service, tasks))
+    others = (other for other in view.all(NODES) if other.id != node.id and other.state is NodeState.READY)
+    if not any(map(can_hold, others)) and (images := describe_last_copies(view, node)):
+        warnings.append(f"{images}, and no other node can take it")
     volumes = sorted({claim.source for claim in claims})
     return DrainImpact(warnings=tuple(bounded(list(filter(None, warnings)))), volumes=tuple(volumes))
 

@@ -78,9 +78,10 @@ def can_hold(node: Node) -> bool:
     return bool(node.description.image_port)
 
 
-def last_copies(view: StoreView, node: Node) -> list[SwarmImage]:
-    """Return the images that services need, and that this node holds while no other holder is up."""
+def describe_last_copies(view: StoreView, node: Node) -> str:
+    """Return a message if a node holds an image that a service needs while no other holder is up; otherwise ""."""
     held = [image for image in view.all(SWARM_IMAGES) if node.id in image.holders]
-    only = [image for image in held if all(other.id == node.id for other in ready_holders(view, image))]
-    uses = image_uses(view) if only else {}
-    return sorted((image for image in only if image.id in uses), key=lambda image: image.id)
+    only = {image.id for image in held if all(other.id == node.id for other in ready_holders(view, image))}
+    needed = sorted(only & image_uses(view).keys()) if only else []
+    more = f" and {len(needed) - 1} more" if len(needed) > 1 else ""
+    return f"node {node.name} may have the last copy of the image {needed[0]}{more}" if needed else ""

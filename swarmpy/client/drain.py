@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from swarmpy.client.nodes import Nodes
 from swarmpy.client.selection import TaskFilter
 from swarmpy.client.services import Services
+from swarmpy.client.swarm_images import SwarmImages
 from swarmpy.client.tasks import Tasks
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
@@ -30,6 +31,8 @@ class _Client(Protocol):
     def nodes(self) -> Nodes: ...
     @property
     def services(self) -> Services: ...
+    @property
+    def swarm_images(self) -> SwarmImages: ...
     @property
     def tasks(self) -> Tasks: ...
 
@@ -53,6 +56,7 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
         successors = [task for task in moved if task.place_key in displaced and _must_become_ready(task, services)]
         awaited = [task for task in successors if task.place_key in were_ready]  # the others may never be ready
         waiting = next(_waits(node, await client.tasks.list(here), awaited, services), "")
+        waiting = waiting or await _awaited_copy(client, node)
         pending = tuple(f"{_name(one, services)}: {one.pending_reason}" for one in successors if _has_no_node(one))
         if (waiting, pending) != previous:
             if waiting not in ("", previous[0]):
@@ -80,6 +84,25 @@ def _waits(
     for task in sorted(successors, key=lambda task: task.place_key):
         if not task.is_endpoint and not _has_no_node(task) and task.node_id != node.id:
             yield f"waits for {_name(task, services)} to be ready"
+
+
+async def _awaited_copy(client: _Client, node: Node) -> str:
+    """Return which of the node's swarm images another node has yet to take, if one can."""
+    if not node.description.image_port or node.state is NodeState.DOWN:
+        return ""
+    held = [status.image for status in await client.swarm_images.list() if node.id in status.image.holders]
+    others = await client.nodes.list() if held else []
+    takers = {
+        one.id
+        for one in others
+        if one.description.image_port
+        and one.state is NodeState.READY
+        and one.spec.availability is not Availability.DRAIN
+    }
+    for image in held:
+        if takers.difference(image.holders):
+            return f"waits for a copy of {image.id}" + (f": {image.problem}" if image.problem else "")
+    return ""
 
 
 def _must_become_ready(task: Task, services: Mapping[str, Service]) -> bool:

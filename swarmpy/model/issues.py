@@ -40,6 +40,7 @@ class Condition(enum.StrEnum):
     BACKUP_FAILED = "backup_failed"
     BACKUP_OVERDUE = "backup_overdue"
     BACKUP_UNVERIFIED = "backup_unverified"
+    IMAGE_COPIES_MISSING = "image_copies_missing"
 
 
 class ClusterIssue(Model, frozen=True):

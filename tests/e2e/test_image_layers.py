@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import tarfile
 from pathlib import Path
 
 import pytest
 
+from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.swarm_image import ImageBlob
+from swarmpy.registry.manifests import OCI_LAYER, Descriptor
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.containerd.client import ContainerdConnection
+from swarmpy.worker.holder.blobs import HeldBlobs
+from swarmpy.worker.image.types import LayerOrigin
 from tests.support.image_store import DRIVER, make_images, mounted, random_file
-from tests.support.images import Entry, ImageBuilder, directory, hard_link, symlink
+from tests.support.images import BuiltImage, Entry, ImageBuilder, directory, hard_link, symlink
 from tests.support.registries import ScriptedRegistry
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
@@ -113,3 +119,34 @@ async def test_total_image_size_limit_is_enforced(client: ContainerdConnection, 
     with pytest.raises(SwarmError, match="exceeds the limit"):
         await make_images(client, settings).ensure(f"{registry.host}/web:1")
     assert await client.images.list() == ()
+
+
+async def test_a_registrys_image_gets_an_uploaded_layer_only_if_it_has_its_bytes(
+    client: ContainerdConnection, registry: ScriptedRegistry
+) -> None:
+    uploaded, images = ImageBuilder().layer([Entry("private", b"1")]).build(), make_images(client)
+    digest = uploaded.layers[0]
+    data = uploaded.blobs[digest]
+
+    async def chunks():
+        yield data
+
+    await HeldBlobs(client, SystemClock()).write("shop", ImageBlob(digest=digest, size_bytes=len(data)), 0, chunks())
+    await images.unpacker.unpack(
+        client.with_lease((await client.leases.create("task")).id),
+        [Descriptor(f"{OCI_LAYER}+gzip", digest, len(data))],
+        uploaded.diff_ids,
+        "the upload",
+        fetched=lambda layer: asyncio.sleep(0),
+        watch=lambda layer, exists: None,
+        origin=LayerOrigin.SWARM,
+    )
+    by_digest = BuiltImage(uploaded.top, {**uploaded.blobs, digest: bytes(len(data))})
+    by_diff_id = ImageBuilder().raw_layer(bytes(1024), diff_id=uploaded.diff_ids[0]).build()
+    for name, image in (("digest", by_digest), ("diff", by_diff_id)):
+        registry.add(name, "1", image)
+        with pytest.raises(SwarmError) as caught:
+            await images.ensure(f"{registry.host}/{name}:1")
+        assert caught.value.code is Code.CORRUPT
+    registry.add("honest", "1", uploaded)
+    assert (await images.ensure(f"{registry.host}/honest:1")).chain_id == uploaded.diff_ids[0]

@@ -81,8 +81,8 @@ CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
-    "GetUpgrade ListBackups ListPoints",
-    DEPLOYER: "ForceRenewal",
+    "GetUpgrade ListBackups ListPoints ListSwarmImages",
+    DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""
 OBJECT_CALLS = {
@@ -121,6 +121,7 @@ OBJECT_CALLS = {
     "CreateNetwork": (DEPLOYER, lambda t: {"spec": t.new(NetworkSpec())}),
     "CreateConfig": (DEPLOYER, lambda t: {"spec": t.new(ConfigSpec(data=b"1"))}),
     "CreateSecret": (DEPLOYER, lambda t: {"spec": t.new(SecretSpec(data=b"1"))}),
+    "BeginUpload": (DEPLOYER, lambda t: {"stack": t.stack, "name": "web"}),
     "RemoveService": (DEPLOYER, by_ref("idle")),
     "RemoveNetwork": (DEPLOYER, by_ref("data")),
     "RemoveConfig": (DEPLOYER, by_ref("data")),
@@ -278,7 +279,7 @@ async def test_calls_on_objects(team):
                 if role in (ADMIN, None) and stack != HIDDEN:
                     continue  # all stacks are alike to them
                 role_on_stack = role if role in (ADMIN, None) else {OWN: role, VIEWED: VIEWER}.get(stack)
-                names_no_object = name.startswith("Create") or name in ("RollbackStack", "CheckSpec")
+                names_no_object = name.startswith("Create") or name in ("BeginUpload", "RollbackStack", "CheckSpec")
                 is_hidden = role_on_stack is None and has_role(role, needed) and not names_no_object
                 expected = "allowed" if has_role(role_on_stack, needed) else "hidden" if is_hidden else "denied"
                 error = await team.call(token, method, fields(target))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 
 import pytest
 from msgspec.structs import replace
@@ -26,6 +27,10 @@ def web(image_id, node):
 
 def version(text):
     return busybox_image(files=[Entry("version", text)])
+
+
+def blob_file(node, image):
+    return node.state_dir / "containerd/root/io.containerd.content.v1.content/blobs/sha256" / image.digest[7:]
 
 
 async def refusal(call):
@@ -87,3 +92,12 @@ async def test_an_image_is_uploaded_once_and_survives_prunes_and_its_holders():
             return all(set(one.ready_holders) == {other.name, swarm.manager.name} for one in await images.list("shop"))
 
         await swarm.until(has_new_holders, what="the lost copies are replaced")
+        listed = (await swarm.manager.cli("image", "ls", "--swarm", "shop")).out
+        assert re.search(rf"shop/web +{second.status.image.digest[7:19]} .* {other.name}, .* shop_web", listed)
+        in_use = await swarm.manager.cli("image", "rm", "--swarm", image_id, check=False)
+        assert "is used by service shop_web" in in_use.err
+        await swarm.manager.cli("image", "rm", "--swarm", f"shop/web@{first.status.image.digest[7:19]}")
+
+        assert blob_file(lost, second.status.image).exists()
+        await lost.cli("image", "prune", "--all", "--force")
+        assert not blob_file(lost, second.status.image).exists()

@@ -24,11 +24,12 @@ from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.content import ContentWriter
 from swarmpy.worker.containerd.types import LeaseResource, content_resource
 from swarmpy.worker.image.fetch import PullSource, abort_ingest, fetch_blob, retry_while_locked
-from swarmpy.worker.image.types import classify_error
+from swarmpy.worker.image.types import UPLOADED_LABEL, classify_error
 
 STACK_LABEL: Final = "swarmpy.images-of-stack"
 """The label of a stack's lease. Its value is the stack's name after a slash, since containerd drops empty labels."""
 _CONTENT: Final = content_resource("").type
+_UPLOADED: Final = {UPLOADED_LABEL: "true"}
 _INGEST: Final = "ingests"
 _TAR_BLOCK_BYTES: Final = 512
 
@@ -69,7 +70,7 @@ class HeldBlobs:
         await client.leases.add(client.lease, content_resource(blob.digest))
         if not await client.content.exists(blob.digest):
             wanted = Descriptor(blob.media_type, blob.digest, blob.size_bytes)
-            await fetch_blob(client, source, wanted, {}, lambda done_bytes: None, self._clock)
+            await fetch_blob(client, source, wanted, _UPLOADED, lambda done_bytes: None, self._clock)
 
     async def write(self, stack: str, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
         """Store the bytes of a blob from `offset` on. If they end early, they are kept for another attempt.
@@ -161,7 +162,7 @@ async def _append(writer: ContentWriter, blob: ImageBlob, offset: int, chunks: A
 async def _commit(client: ContainerdConnection, writer: ContentWriter, blob: ImageBlob) -> None:
     """Commit a write. containerd adds the digest that the bytes really have to the lease, even if it had the blob."""
     try:
-        digest = await writer.commit(size=blob.size_bytes)
+        digest = await writer.commit(size=blob.size_bytes, labels=_UPLOADED)
     except SwarmError as error:
         if error.code is not Code.ALREADY_EXISTS:
             raise

@@ -132,6 +132,9 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             if not kept:
                 self._may_have_blobs.clear()
 
+    async def release_all(self) -> None:
+        await self._blobs.retain(await self._blobs.present(), {})
+
     @asynccontextmanager
     async def _operation(self) -> AsyncIterator[ImageStore]:
         """Run a call, which neither starts nor ends during a report.

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
 
 from swarmpy.aio.exception_groups import most_severe_exception, unwrap_exception_group
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference
@@ -21,7 +23,9 @@ from swarmpy.worker.image.local import ImageManifestAndConfig, LocalImages, chec
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import (
     SERVICE_LABEL,
+    UPLOADED_LABEL,
     Image,
+    LayerOrigin,
     ProgressCallback,
     PullEvent,
     PullStage,
@@ -49,6 +53,10 @@ class PullJob:
     @property
     def description(self) -> str:
         return f"the image {self.source.name.familiar()}"
+
+    @property
+    def origin(self) -> LayerOrigin:
+        return LayerOrigin.SWARM if is_swarm_image(self.name) else LayerOrigin.REGISTRY
 
     def report(self, stage: PullStage, blob: Descriptor | None = None, done_bytes: int = 0) -> None:
         digest, size = (blob.digest, blob.size) if blob else ("", 0)
@@ -193,6 +201,7 @@ class Puller:
                     watch=lambda layer, exists: job.report(
                         PullStage.DONE if exists else PullStage.UNPACKING, layer, layer.size
                     ),
+                    origin=job.origin,
                 )
 
     async def _fetch_layer(
@@ -204,9 +213,17 @@ class Puller:
             def progress(done_bytes: int) -> None:
                 job.report(PullStage.FETCHING, blob, done_bytes)
 
-            return await fetch_blob(client, job.source, blob, labels, progress, self._clock)
+            is_upload = job.origin is LayerOrigin.SWARM and not await client.content.exists(blob.digest)
+            marked = {**labels, UPLOADED_LABEL: "true"} if is_upload else labels
+            return await fetch_blob(client, job.source, blob, marked, progress, self._clock)
 
         new = await self._blobs.run(blob.digest, work)
         # It may have been fetched under another pull's lease.
         await client.leases.add(lease, content_resource(blob.digest))
+        if job.origin is LayerOrigin.REGISTRY and UPLOADED_LABEL in (await client.content.info(blob.digest)).labels:
+            # The layer is a stack's, and a digest alone gives no right to it: the registry must have its bytes.
+            async with aclosing(job.source.registry.blob(job.source.name, blob, 0, verify=True)) as chunks:
+                async for _ in chunks:
+                    job.report(PullStage.FETCHING, blob)
+            await client.content.set_labels(blob.digest, {UPLOADED_LABEL: ""})
         job.report(PullStage.FETCHED if new else PullStage.EXISTS, blob, blob.size)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
@@ -42,9 +42,22 @@ T = TypeVar("T")
 
 
 class ImagesServicer(images_pb2_grpc.ImagesServicer):
-    """The Images gRPC service. The node's registry settings are read from `state_dir`."""
+    """The Images gRPC service. The node's registry settings are read from `state_dir`.
 
-    def __init__(self, api: ImageApi, state_dir: Path, *, events: EventBus, clock: Clock, rng: random.Random) -> None:
+    `on_prune_all` is called before a prune of all unused images, without filters.
+    """
+
+    def __init__(
+        self,
+        api: ImageApi,
+        state_dir: Path,
+        *,
+        on_prune_all: Callable[[], Awaitable[None]],
+        events: EventBus,
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        self._on_prune_all = on_prune_all
         self._api = api
         self._events = events
         self._state_dir = state_dir
@@ -125,6 +138,8 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
     async def Prune(self, request: pb.PruneImagesRequest, context: Any) -> pb.RemoveImagesResponse:
         components = await self._api.components()
         requested = PruneFilter(dict(request.labels), dict(request.kept_labels), request.before or math.inf)
+        if request.all and requested == PruneFilter({}, {}, math.inf):
+            await self._on_prune_all()
         return self._report_removal(await components.catalog.prune(requested, every=request.all))
 
     async def Load(self, requests: AsyncIterator[pb.LoadImagesRequest], context: Any) -> pb.LoadImagesResponse:

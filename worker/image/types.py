@@ -17,6 +17,10 @@ IMAGE_LABEL: Final = "swarmpy.image"
 """Container label that holds the digest of the manifest it was created from."""
 SERVICE_LABEL: Final = "swarmpy.pulled-for-service"
 """Label on image records created by a pull for a service. An image with any unlabelled record belongs to a user."""
+UPLOADED_LABEL: Final = "swarmpy.uploaded"
+"""Label on the layers and snapshots that came with a swarm image. A registry's image must prove that it has them."""
+DIFF_ID_LABEL: Final = "swarmpy.diff-id"
+"""Label on a layer with the diff ID that it was found to have."""
 CHILD_LABEL: Final = "containerd.io/gc.ref.content"
 SNAPSHOT_LABEL: Final = "containerd.io/gc.ref.snapshot"
 ROOT_LABEL: Final = "containerd.io/gc.root"
@@ -56,6 +60,14 @@ class RootfsSnapshot:
 
     mounts: tuple[containerd.Mount, ...]
     is_new: bool
+
+
+class LayerOrigin(enum.Enum):
+    """Where the layers of an image come from. LOCAL ones were built, loaded or checked before."""
+
+    LOCAL = enum.auto()
+    REGISTRY = enum.auto()
+    SWARM = enum.auto()
 
 
 class PullStage(enum.StrEnum):

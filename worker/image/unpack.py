@@ -20,7 +20,7 @@ from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.snapshots import SnapshotsClient
 from swarmpy.worker.image.holds import suppress_cleanup_errors
 from swarmpy.worker.image.single_flight import SingleFlight
-from swarmpy.worker.image.types import chain_ids, classify_error
+from swarmpy.worker.image.types import DIFF_ID_LABEL, UPLOADED_LABEL, LayerOrigin, chain_ids, classify_error
 
 SIZE_CHECK_INTERVAL_S: Final = 0.5
 """Interval for checking a layer's size while it is unpacked. It can overshoot the limit between checks.
@@ -56,6 +56,7 @@ class LayerUnpacker:
         *,
         fetched: Callable[[Descriptor], Awaitable[None]],
         watch: Callable[[Descriptor, bool], None],
+        origin: LayerOrigin = LayerOrigin.LOCAL,
     ) -> str:
         """Create the snapshots of all layers, using a leased `client`. Return the top chain ID, empty if no layers.
 
@@ -72,12 +73,15 @@ class LayerUnpacker:
         for layer, diff_id, chain in zip(layers, diff_ids, chain_ids(diff_ids), strict=True):
             # Lease it before checking that it exists: it could be collected with another image at any time.
             await client.leases.add(client.lease, containerd.snapshot_resource(self._driver, chain))
+            limit_bytes = min(self.limits.layer_bytes, self.limits.image_bytes - total_bytes)
+            job = _LayerUnpackJob(client, snapshots, layer, diff_id, chain, parent, where, limit_bytes, origin)
             if not await snapshots.exists(chain):
                 await fetched(layer)
                 watch(layer, False)
-                limit_bytes = min(self.limits.layer_bytes, self.limits.image_bytes - total_bytes)
-                job = _LayerUnpackJob(client, snapshots, layer, diff_id, chain, parent, where, limit_bytes)
                 await self._flights.run(chain, partial(self._ensure_snapshot, job))
+            if origin is LayerOrigin.REGISTRY and UPLOADED_LABEL in (await snapshots.stat(chain)).labels:
+                await fetched(layer)
+                await self._flights.run((chain, layer.digest), partial(self._prove_diff_id, job))
             total_bytes += (await snapshots.usage(chain)).size_bytes
             if total_bytes > self.limits.image_bytes:
                 raise self._image_size_error(where)
@@ -86,13 +90,21 @@ class LayerUnpacker:
         return parent
 
     async def _ensure_snapshot(self, job: _LayerUnpackJob) -> None:
-        if await job.snapshots.exists(job.chain):
-            return
-        key = f"extract-{job.chain}"
+        if not await job.snapshots.exists(job.chain):
+            await self._extract(job, f"extract-{job.chain}", commit=True)
+
+    async def _prove_diff_id(self, job: _LayerUnpackJob) -> None:
+        """Unpack a layer once more, so that a diff ID alone does not get an image the files of a stack's upload."""
+        if (await job.client.content.info(job.layer.digest)).labels.get(DIFF_ID_LABEL) != job.diff_id:
+            await self._extract(job, f"prove-{job.chain}-{job.layer.digest}", commit=False)
+            await job.client.content.set_labels(job.layer.digest, {DIFF_ID_LABEL: job.diff_id})
+
+    async def _extract(self, job: _LayerUnpackJob, key: str, *, commit: bool) -> None:
         # A snapshot with this name can only be left over from a killed worker.
         await _remove_snapshot(job.snapshots, key)
         try:
-            await self._extract_and_commit(job, key)
+            await self._apply_and_verify(job, key)
+            await (self._commit(job, key) if commit else _remove_snapshot(job.snapshots, key))
         except SwarmError as error:
             found = classify_error(error, f"layer {job.layer.digest} of {job.where}")
             with suppress_cleanup_errors(key):
@@ -106,13 +118,15 @@ class LayerUnpacker:
                 await _remove_snapshot(job.snapshots, key)
             raise
 
-    async def _extract_and_commit(self, job: _LayerUnpackJob, key: str) -> None:
+    async def _apply_and_verify(self, job: _LayerUnpackJob, key: str) -> None:
         mounts = await job.snapshots.prepare(key, job.parent)
         applied = await self._apply(job, key, mounts)
         if applied.digest != job.diff_id:
             message = f"layer {job.layer.digest} of {job.where} has diff ID {applied.digest}, not {job.diff_id}"
             raise SwarmError(Code.CORRUPT, f"{message} as the image declares: it is damaged or forged")
-        await job.snapshots.commit(job.chain, key)
+
+    async def _commit(self, job: _LayerUnpackJob, key: str) -> None:
+        await job.snapshots.commit(job.chain, key, {UPLOADED_LABEL: "true"} if job.origin is LayerOrigin.SWARM else {})
         if (await job.snapshots.usage(job.chain)).size_bytes > job.max_bytes:
             await _remove_snapshot(job.snapshots, job.chain)
             raise self._size_error(job)
@@ -160,6 +174,7 @@ class _LayerUnpackJob:
     parent: str
     where: str
     max_bytes: int
+    origin: LayerOrigin
 
 
 def _too_large_error(description: str, limit_bytes: int, setting: str) -> SwarmError:

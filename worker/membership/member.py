@@ -66,6 +66,8 @@ NOTIFY_TIMEOUT_S = 2.0
 class ClusterComponents:
     """The cluster-facing components of a worker for one identity. Leaving and rejoining creates a new instance."""
 
+    _image_port = 0
+
     def __init__(
         self,
         node_env: NodeEnvironment,
@@ -101,7 +103,6 @@ class ClusterComponents:
         self._reported_subnets: frozenset[str] = frozenset()
         self._reported_firewall_problems: tuple[str, ...] = ()
         self._reported_reboot_status: tuple[str, ...] = ()
-        self._image_port = 0
         self._role = identity.role
         self.identity = identity
         self.machine = runtime.machine

@@ -10,6 +10,8 @@ import click
 from swarmpy import units
 from swarmpy.cli.flags.node import node_option, on_node
 from swarmpy.cli.flags.unsupported import unsupported_flags
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.image.swarm_images import list_images
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
@@ -32,6 +34,7 @@ NONE: Final = "<none>"
 @click.option("-a", "--all", "every", is_flag=True, hidden=True)
 @click.option("--digests", is_flag=True, help="Show digests.")
 @click.option("--no-trunc", is_flag=True, help="Do not truncate IDs.")
+@click.option("--swarm", is_flag=True, help="List the images that the swarm keeps, with their holders and users.")
 @unsupported_flags("tree")
 @filter_option
 @list_options
@@ -43,12 +46,21 @@ def ls(
     every: bool,
     digests: bool,
     no_trunc: bool,
+    swarm: bool,
     filters: Sequence[str],
     format_: str,
     quiet: bool,
     node: str | None,
 ) -> None:
-    """List images on this node, newest first."""
+    """List images on this node, newest first.
+
+    With --swarm, REPOSITORY is a stack or STACK/NAME.
+    """
+    if swarm:
+        if node or filters:
+            raise usage_error("--swarm cannot be combined with --node or --filter")
+        list_images(session, repository, no_trunc=no_trunc, format_=format_, quiet=quiet)
+        return
     wanted = parse_filters(filters, FILTERS)
     found = session.run(lambda client: on_node(client, node).images.list())
     rows = [

@@ -11,6 +11,8 @@ from swarmpy.cli.batch import collect_each, confirm, print_reclaimed_space
 from swarmpy.cli.flags.node import node_option, on_node, warning_for_node
 from swarmpy.cli.flags.prune_filters import parse_prune_filters, prune_filter_option
 from swarmpy.cli.flags.unsupported import unsupported_flags
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.image.swarm_images import remove_images
 from swarmpy.cli.session import Session
 from swarmpy.model.labels import PruneFilter
 
@@ -35,12 +37,19 @@ def tag(session: Session, image: str, name: str) -> None:
 @click.option(
     "-f", "--force", is_flag=True, help="Remove tags that stopped containers still use, and ignore missing images."
 )
+@click.option(
+    "--swarm", is_flag=True, help="Remove images that the swarm keeps; with --force, those of earlier versions too."
+)
 @unsupported_flags("no-prune platform=")
 @click.argument("refs", metavar="IMAGE...", nargs=-1, required=True)
 @node_option
 @click.pass_obj
-def rm(session: Session, refs: Sequence[str], force: bool, node: str | None) -> int:
+def rm(session: Session, refs: Sequence[str], force: bool, swarm: bool, node: str | None) -> int:
     """Remove images. An image with several tags is only untagged."""
+    if swarm:
+        if node:
+            raise usage_error("--swarm cannot be combined with --node")
+        return remove_images(session, refs, force=force)
 
     async def remove(client: Client, ref: str) -> None:
         _print_removed(session, await on_node(client, node).images.remove(ref, force=force))

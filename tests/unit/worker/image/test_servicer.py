@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -31,7 +33,9 @@ async def test_events_have_the_id_of_their_image(tmp_path: Path) -> None:
 
     clock = FakeClock()
     events, api = EventBus(clock), cast(ImageApi, SimpleNamespace(components=components))
-    servicer = ImagesServicer(api, tmp_path, events=events, clock=clock, rng=random.Random(1))
+    servicer = ImagesServicer(
+        api, tmp_path, on_prune_all=partial(asyncio.sleep, 0), events=events, clock=clock, rng=random.Random(1)
+    )
     await servicer.Tag(pb.TagImageRequest(image="box", name="web:1"), None)
     await servicer.Remove(pb.RemoveImageRequest(image="web:1"), None)
     told = [event async for event in events.follow(clock.now(), clock.now())]
@@ -44,7 +48,9 @@ async def test_events_have_the_id_of_their_image(tmp_path: Path) -> None:
 
 async def test_platforms_are_read_from_the_resolved_digest(tmp_path: Path) -> None:
     api, clock = cast(ImageApi, SimpleNamespace()), FakeClock()
-    servicer = ImagesServicer(api, tmp_path, events=EventBus(clock), clock=clock, rng=random.Random(1))
+    servicer = ImagesServicer(
+        api, tmp_path, on_prune_all=partial(asyncio.sleep, 0), events=EventBus(clock), clock=clock, rng=random.Random(1)
+    )
     async with ScriptedRegistry() as registry:
         built = ImageBuilder().build({})
         registry.add("web", "1", built)

@@ -1,0 +1,52 @@
+"""The issue of a service whose swarm images have too few copies. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.manager.policy.swarm_images import can_hold, holders, image_uses, ready_holders
+from swarmpy.manager.store.tables import NODES, SERVICES, SWARM_IMAGES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.service import Service
+from swarmpy.model.swarm_image import COPIES, SwarmImage
+
+
+def image_issues(view: StoreView) -> Iterator[ClusterIssue]:
+    """Yield one issue for each affected service, about its worst image. A swarm of one node needs one copy."""
+    images = view.all(SWARM_IMAGES)
+    wanted = min(COPIES, max(1, sum(map(can_hold, view.all(NODES))))) if images else 0
+    short = [image for image in images if len(ready_holders(view, image)) < wanted]
+    uses = image_uses(view) if short else {}
+    found = sorted(
+        ((use, image) for image in short for use in uses.get(image.id, ())),
+        key=lambda pair: (bool(ready_holders(view, pair[1])), not pair[0].is_current, pair[1].id),
+    )
+    worst = {use.service: (use, image) for use, image in reversed(found)}
+    for name, (use, image) in worst.items():
+        for service in view.find(SERVICES, "name", name):
+            yield _issue(view, service, image, is_current=use.is_current)
+
+
+def _issue(view: StoreView, service: Service, image: SwarmImage, *, is_current: bool) -> ClusterIssue:
+    ready = [node.name for node in ready_holders(view, image)]
+    down = [node.name for node in holders(view, image) if node.name not in ready]
+    which = "its image" if is_current else "the image of an earlier version"
+    causes = [f"{image.id} is only on node {ready[0]}" if ready else f"no node that is up holds {image.id}"]
+    causes += [f"its holder {name} is down" for name in down]
+    if image.new_holder or image.problem:
+        causes.append(image.problem or "another node is fetching a copy")
+    other_fix = "have another node up, with free disk space" if ready else "upload the image again"
+    if not ready and not is_current:
+        other_fix = f"give up that version with `swarmpy image rm --swarm --force {image.id}`"
+    return ClusterIssue(
+        key=issue_key(Condition.IMAGE_COPIES_MISSING, service.id),
+        severity=(Severity.CRITICAL if is_current and not ready else Severity.WARNING).value,
+        kind="service",
+        object_id=service.id,
+        name=service.name,
+        summary=f"service {service.name} has {'only one' if ready else 'no'} copy of {which}",
+        cause="; ".join(causes),
+        fix=f"bring back node {down[0]}, or {other_fix}" if down else other_fix,
+        condition=Condition.IMAGE_COPIES_MISSING.value,
+    )

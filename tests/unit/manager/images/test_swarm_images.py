@@ -1,0 +1,325 @@
+"""The image API, the replicator and the directory over a real store, with nodes that only record their calls."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import swarm_images_pb2 as pb
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
+from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.alerts.swarm_images import image_issues
+from swarmpy.manager.api.nodes import NodesApi
+from swarmpy.manager.api.swarm_images import SwarmImagesServicer
+from swarmpy.manager.api.tunnels.image_calls import authorize_blob_write
+from swarmpy.manager.images import plan
+from swarmpy.manager.images.directory import ImageDirectoryServicer
+from swarmpy.manager.images.loop import POLL_INTERVAL_S, RETRY_DELAY_S, ImageReplicator
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SWARM_IMAGES, TASKS
+from swarmpy.model import features
+from swarmpy.model.access import Grant, Quota, Role
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.node import Platform
+from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.states import Availability, NodeState, Runtime, TaskState
+from swarmpy.model.swarm_image import SwarmImage
+from swarmpy.model.task import Task
+from swarmpy.rpc.policy import PACKAGE
+from tests.support.clock import FakeClock, settle
+from tests.support.cluster import FakeCluster, run_control_loops
+from tests.support.images import ImageBuilder, index
+from tests.support.store import put, running_store
+from tests.support.swarm_images import documents_of
+from tests.support.users import access_api, grant, in_stack
+
+BASE = bytes(range(256)) * 40
+
+
+def built(top=b"1", **options):
+    return ImageBuilder().raw_layer(BASE, "none").raw_layer(top * 1024, "none").build(**options)
+
+
+def deployer(stack, image_bytes=0):
+    granted = Grant(role=Role.DEPLOYER, stacks=(stack,), quota=Quota(image_bytes=image_bytes))
+    return Principal("ann", (granted,), method=f"{PACKAGE}SwarmImages/BeginUpload")
+
+
+class ImageSwarm(FakeCluster):
+    """Nodes in `full` refuse every copy. `unverified` has the layers of the latest verification."""
+
+    def __init__(self, store):
+        super().__init__(store, FakeClock())
+        self.api = SwarmImagesServicer(GuardedStore(store, (check_roles,), ()), self.clock, self._connect)
+        self.directory = ImageDirectoryServicer(store, str, partial(asyncio.sleep, 0))
+        self.full, self.unverified = set(), []
+
+    @asynccontextmanager
+    async def _connect(self, node_id):
+        async def prepare(image, documents, known):
+            await self.hold(node_id, image)
+            return [pb.MissingBlob(blob={"digest": one.digest}) for one in image.layers if one.digest not in known]
+
+        async def verify(image, unverified):
+            self.unverified = [layer.digest for layer in unverified]
+
+        yield SimpleNamespace(image_copies=SimpleNamespace(prepare=prepare, verify=verify))
+
+    async def hold(self, node_id, image):
+        if node_id in self.full:
+            raise SwarmError(Code.RESOURCE_EXHAUSTED, "the disk is full")
+
+    async def begin(self, image, stack="shop", caller=LOCAL_ADMIN):
+        with acting_as(caller):
+            request = pb.BeginUploadRequest(stack=stack, name="web", documents=documents_of(image))
+            return await self.api.BeginUpload(request, None)
+
+    async def commit(self, image, stack="shop"):
+        begun = await self.begin(image, stack)
+        return await self.api.CommitUpload(pb.CommitUploadRequest(image_id=begun.image_id), None)
+
+    async def push(self, image, stack="shop"):
+        return (await self.commit(image, stack)).status.image.id
+
+    async def remove(self, ref, *, force=False, caller=LOCAL_ADMIN):
+        with acting_as(caller):
+            request = pb.RemoveSwarmImageRequest(request_id=f"r{self.store.revision}", ref=ref, force=force)
+            await self.api.RemoveSwarmImage(request, None)
+
+    async def report(self, node_id, digests):
+        request = pb.BlobsByStack(stacks={"shop": pb.BlobDigests(digests=digests)})
+        response = await self.directory.ReportBlobs(request, node_id)
+        return {digest for blobs in response.stacks.values() for digest in blobs.digests}
+
+    async def set_node(self, name, **fields):
+        await self.change_node(name, **fields)
+        await settle()
+
+    def holders(self, image_id):
+        return "".join(self.store.view().get(SWARM_IMAGES, image_id).holders)
+
+    def image_ids(self):
+        return {image.id for image in self.store.view().all(SWARM_IMAGES)}
+
+
+@asynccontextmanager
+async def image_swarm(names="abc", *, old="", level=features.LEVEL):
+    async with running_store() as store:
+        swarm = ImageSwarm(store)
+        await put(store, CLUSTERS, Cluster(id="cluster", feature_level=level))
+        await swarm.add_nodes(*names)
+        for node in list(store.view().all(NODES)):
+            described = replace(node.description, hostname=node.id, platform=Platform(os="linux", arch="amd64"))
+            described = replace(described, image_port=0 if node.id in old else 29999)
+            await put(store, NODES, replace(node, description=described, data_addr="10.0.0.1"))
+        async with run_control_loops(ImageReplicator(store, swarm.clock, swarm.hold)):
+            yield swarm
+
+
+def web(image_id):
+    return in_stack(
+        "shop",
+        ServiceSpec(name="web", task=TaskSpec(runtime=Runtime.CONTAINER, container=ContainerSpec(image=image_id))),
+    )
+
+
+async def test_a_new_version_goes_to_the_holders_of_its_base_and_sends_only_its_own_layer():
+    async with image_swarm("abcde") as swarm:
+        assert swarm.holders(await swarm.push(built())) == "ab"
+        assert swarm.holders(await swarm.push(built(), "blog")) == "cd"
+        second = built(b"2")
+        assert [one.blob.digest for one in (await swarm.begin(second)).missing] == [second.layers[1]]
+        assert swarm.holders(await swarm.push(second)) == "ab"
+        assert swarm.unverified == [second.layers[1]]
+        assert not (await swarm.begin(second)).missing
+
+
+async def test_a_known_layer_under_another_diff_id_is_verified_again():
+    async with image_swarm() as swarm:
+        await swarm.push(built())
+        forged = ImageBuilder().raw_layer(BASE, "none", diff_id=f"sha256:{'0' * 64}").build()
+        await swarm.push(forged)
+        assert swarm.unverified == list(forged.layers)
+
+
+async def test_copies_follow_drains_failures_and_removals():
+    async with image_swarm() as swarm:
+        image_id = await swarm.push(built())
+        await swarm.set_node("a", availability=Availability.DRAIN)
+        assert swarm.holders(image_id) == "bc"
+        await swarm.set_node("b", state=NodeState.DOWN)
+        assert swarm.holders(image_id) == "bca"
+        await swarm.remove_node("b")
+        await settle()
+        assert swarm.holders(image_id) == "ca"
+
+
+async def test_full_nodes_are_skipped_and_tried_again_later():
+    async with image_swarm() as swarm:
+        swarm.full = set("abc")
+        with pytest.raises(SwarmError, match="node a: the disk is full; node b"):
+            await swarm.begin(built())
+        assert not swarm.image_ids()
+        swarm.full = set("ab")
+        response = await swarm.commit(built())
+        assert "node a could not take a copy: the disk is full" in response.warnings[0]
+        swarm.full = {"a"}
+        await swarm.clock.advance(RETRY_DELAY_S + POLL_INTERVAL_S)
+        assert swarm.holders(response.status.image.id) == "cb"
+
+
+async def test_a_swarm_of_one_node_keeps_one_copy_without_complaint():
+    async with image_swarm("a") as swarm:
+        response = await swarm.commit(built())
+        await swarm.create_service(web(response.status.image.id))
+        assert not response.warnings and not list(image_issues(swarm.store.view()))
+
+
+@pytest.mark.parametrize(
+    ("options", "image", "message"),
+    [
+        ({"old": "abc"}, built(), "upgrade older nodes"),
+        ({"level": 7}, built(), "upgrade"),
+        ({}, built(platform="linux/arm64"), "is built for linux/arm64, but the nodes are linux/amd64"),
+        ({}, index(index(built())), "an index within its index"),
+        ({}, built(rootfs={"diff_ids": []}), "its configuration has 0 layers"),
+    ],
+)
+async def test_an_image_that_cannot_be_used_is_refused_with_the_cause(options, image, message):
+    async with image_swarm(**options) as swarm:
+        with pytest.raises(SwarmError, match=message):
+            await swarm.begin(image)
+        assert not swarm.image_ids()
+
+
+async def test_only_images_that_no_version_needs_expire():
+    async with image_swarm() as swarm:
+        earlier, current, _ = [await swarm.push(built(top)) for top in (b"1", b"2", b"3")]
+        await swarm.begin(built(b"4"))
+        service_id = await swarm.create_service(web(earlier))
+        await swarm.update_service(service_id, web(current))
+        await swarm.clock.advance(POLL_INTERVAL_S)
+        assert len(swarm.image_ids()) == 4
+        swarm.clock.shift_wall_clock(plan.NEW_IMAGE_GRACE_S)
+        await swarm.clock.advance(POLL_INTERVAL_S)
+        assert swarm.image_ids() == {earlier, current}
+        await swarm.remove_service(service_id)
+        await swarm.clock.advance(POLL_INTERVAL_S)
+        assert swarm.image_ids() == {earlier, current}
+        swarm.clock.shift_wall_clock(plan.UNUSED_GRACE_S)
+        await swarm.clock.advance(POLL_INTERVAL_S)
+        assert not swarm.image_ids()
+
+
+async def test_an_image_in_use_cannot_be_removed():
+    async with image_swarm() as swarm:
+        earlier, current = [await swarm.push(built(top)) for top in (b"1", b"2")]
+        await swarm.update_service(await swarm.create_service(web(earlier)), web(current))
+        with pytest.raises(SwarmError, match="is used by service shop_web"):
+            await swarm.remove(current, force=True)
+        with pytest.raises(SwarmError, match="is needed to roll back service shop_web"):
+            await swarm.remove(earlier)
+        await swarm.remove(earlier, force=True)
+        assert swarm.image_ids() == {current}
+
+
+async def test_lost_holders_are_reported_and_the_last_one_is_not_removed():
+    async with image_swarm("ab") as swarm:
+        await swarm.create_service(web(await swarm.push(built())))
+        await swarm.set_node("a", state=NodeState.DOWN)
+        (issue,) = image_issues(swarm.store.view())
+        assert (issue.severity, issue.summary) == ("warning", "service shop_web has only one copy of its image")
+        await swarm.set_node("b", state=NodeState.DOWN)
+        (issue,) = image_issues(swarm.store.view())
+        assert issue.severity == "critical" and "its holder a is down; its holder b is down" in issue.cause
+        with pytest.raises(SwarmError, match="node b may have the last copy of the image"):
+            await NodesApi(swarm.store, swarm.clock, lambda node, view: None).remove("b", "r1", force=False)
+
+
+async def test_reports_reveal_a_lost_copy_and_a_found_one():
+    async with image_swarm("ab") as swarm:
+        image = built()
+        image_id = await swarm.push(image)
+        assert await swarm.report("b", image.blobs) == set(image.blobs)
+        swarm.full = {"b"}
+        await swarm.report("b", image.layers)
+        await settle()
+        assert swarm.holders(image_id) == "a"
+        assert await swarm.report("b", image.blobs) == set()  # its word is not taken while a holder is up
+        await swarm.set_node("a", state=NodeState.DOWN)
+        assert await swarm.report("b", image.blobs) == set(image.blobs)
+
+
+async def test_a_node_can_fetch_only_the_images_of_its_tasks():
+    async with image_swarm() as swarm:
+        image, other = built(), built(b"2")
+        image_id, other_id = await swarm.push(image), await swarm.push(other)
+        service_id = await swarm.create_service(web(image_id))
+
+        async def may_read(wanted_id, digest):
+            request = pb.AuthorizeReadRequest(image_id=wanted_id, reader_node_id="c", digest=digest)
+            (result,) = await asyncio.gather(swarm.directory.AuthorizeRead(request, "a"), return_exceptions=True)
+            return not isinstance(result, SwarmError)
+
+        assert not await may_read(image_id, image.digest)
+        task = Task(id="t", service_id=service_id, spec_version=1, slot=1, node_id="c", state=TaskState.ASSIGNED)
+        await put(swarm.store, TASKS, task)
+        assert await may_read(image_id, image.layers[1])
+        assert not await may_read(image_id, other.layers[1]) and not await may_read(other_id, other.layers[1])
+        await swarm.set_node("a", state=NodeState.DOWN)
+        location = await swarm.directory.LocateImage(pb.LocateImageRequest(image_id=image_id), "c")
+        assert [source.name for source in location.sources] == ["b"]
+
+
+async def test_a_deployer_uploads_only_for_its_stacks_and_within_its_quota():
+    async with image_swarm() as swarm:
+        ann = deployer("shop", image_bytes=13_000)
+        with pytest.raises(SwarmError, match="needs the deployer role on stack blog"):
+            await swarm.begin(built(), "blog", ann)
+        foreign = await swarm.begin(built(), "blog")
+        own = await swarm.begin(built(), "shop", ann)
+        assert len(own.missing) == 2
+        with pytest.raises(SwarmError, match="exceeds the quota images="):
+            await swarm.begin(built(b"2"), "shop", ann)  # the unfinished upload counts
+        with pytest.raises(SwarmError, match="has no image"):
+            await swarm.remove(foreign.image_id, caller=ann)
+
+        def write(upload, node_id, digest):
+            chunk = pb.BlobChunk(image_id=upload.image_id, stack="blog", blob={"digest": digest, "size_bytes": 2**40})
+            with acting_as(ann):
+                return pb.BlobChunk.FromString(
+                    authorize_blob_write(swarm.store.view(), chunk.SerializeToString(), node_id)
+                )
+
+        layer = built().layers[0]
+        relayed = write(own, own.node_id, layer)
+        assert (relayed.stack, relayed.blob.size_bytes) == ("shop", len(BASE))
+        for refused in (
+            (foreign, foreign.node_id, layer),
+            (own, "c", layer),
+            (own, own.node_id, built(b"2").layers[1]),
+        ):
+            with pytest.raises(SwarmError, match="none of your uploads"):
+                write(*refused)
+
+
+async def test_a_deployers_service_can_use_only_the_uploaded_images_of_its_stack():
+    async with access_api() as api:
+        ids = {stack: f"swarmpy.internal/{stack}/web@sha256:{'0' * 64}" for stack in ("shop", "blog", "shop/x")}
+        for stack in ("shop", "blog"):
+            await put(api.store, SWARM_IMAGES, SwarmImage(id=ids[stack], stack=stack, pushed_at=1.0))
+        ann = await api.user(grant("deployer", "shop"), grant("viewer", "blog"))
+        for foreign in (ids["blog"], ids["shop/x"], ids["blog"].replace("swarmpy.internal", "SWARMPY.internal:443")):
+            with pytest.raises(SwarmError, match="a swarm image of another stack"):
+                await ann.services.create(web(foreign))
+        with pytest.raises(SwarmError, match="the swarm has no image"):
+            await ann.services.create(web(ids["shop"].replace("0", "1")))
+        with pytest.raises(SwarmError, match="named by its digest"):
+            await ann.services.create(web("swarmpy.internal/shop/web"))
+        await ann.services.create(web(ids["shop"]))
