@@ -21,6 +21,7 @@ from swarmpy.api.v1 import (
     dispatcher_pb2_grpc,
     edge_pb2_grpc,
     events_pb2_grpc,
+    logs_pb2_grpc,
     membership_pb2_grpc,
     node_pb2,
     node_pb2_grpc,
@@ -54,6 +55,7 @@ from swarmpy.manager.api.cluster_reads import RedactionInterceptor
 from swarmpy.manager.api.containers import AttachmentsServicer, ContainerAttachments
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder, check_storable
+from swarmpy.manager.api.log_search import LogsServicer
 from swarmpy.manager.api.payloads import PayloadsServicer, SecretAndConfigDataProvider
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.restores import RestoresServicer
@@ -245,6 +247,8 @@ class GrpcServers:
             self.alerts.list_issues,
         )
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
+        logs = LogsServicer(self.api_store, self.broker, self.broker.requests, self.clock, self.random_bytes)
+        logs_pb2_grpc.add_LogsServicer_to_server(logs, server)
         stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self.stats, self.api_store), server)
         sender, last_outcome = HttpWebhookSender(os.environ), self.alert_delivery.last_outcome
         alerts = AlertsServicer(self.api_store, self.clock, self.random_bytes, sender, last_outcome)

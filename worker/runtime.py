@@ -44,6 +44,7 @@ from swarmpy.worker.executor.ports import PortPool, parse_ephemeral_range
 from swarmpy.worker.executor.process import ProcessExecutor
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.executor.task_host_connection import TaskHostConnection
+from swarmpy.worker.logs.catalog import LogCatalog
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine import routes
@@ -187,6 +188,7 @@ class TaskRuntime:
                 group.create_task(self.timers.run())
                 group.create_task(self.runner.run())
                 group.create_task(self.logs.run())
+                group.create_task(self.logs.archive.run())
                 if self.networks is not None:
                     group.create_task(self.names.run())
                     group.create_task(self.networks.run())
@@ -247,6 +249,7 @@ class TaskRuntime:
             connections=self.networks.connections if self.networks is not None else no_connections,
             events=self._event_feed,
             is_kept=records.exists,  # even if containerd is temporarily unavailable
+            keep_log=LogCatalog(self.logs, lambda: self.runner.service_tasks()).keep,  # noqa: PLW0108  # no runner yet
         )
 
     def _make_executors(self) -> dict[Runtime, Executor]:

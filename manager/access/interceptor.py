@@ -16,6 +16,7 @@ from swarmpy.api.v1.access_pb2 import WhoAmIRequest
 from swarmpy.api.v1.control_pb2 import CheckSpecResponse
 from swarmpy.clock import Clock, next_poll_time_s
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.audit.records import request_targets
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.authentication import authenticate, check_policy, check_unchanged
 from swarmpy.manager.access.caller import ANONYMOUS_USER, LOCAL_ADMIN, Principal, acting_as
@@ -79,7 +80,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                 check_policy(caller)
                 # `NodeCallProxy` records the calls that it relays, since it knows their targets.
                 if self._audit is not None and policy.audit is not Audit.CHANGES and policy.runs is not Runs.NODE:
-                    await self._audit.record_access(caller)
+                    await self._audit.record_access(caller, request_targets(self._store.view(), request))
                 if self._audit is not None and isinstance(request, WhoAmIRequest) and request.is_sign_in:
                     await self._audit.record_sign_in(caller)
                 response = await handle(caller, request, context)

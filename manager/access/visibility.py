@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -72,7 +72,7 @@ class FilteredView:
     def show(self, table: Table[T], row: T) -> T | None:
         """Return the row as the caller may see it, or None if it is hidden."""
         if table is tables.CLUSTERS and self._redacted and not self._caller.is_admin:
-            return redact(row)
+            return cast(T, redact(row))
         if table.scope is Scope.PUBLIC:
             return self._without_hidden_services(row) if table is tables.NODES and self._redacted else row
         role = self._role_on_row(table, row)

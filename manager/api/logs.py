@@ -6,6 +6,7 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, ExitStack, aclosing, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol, Self
 
@@ -41,18 +42,33 @@ class LogReader(Protocol):
 class LogSubscriptionBroker(Protocol):
     """The dispatcher's interface for log subscriptions."""
 
-    def subscribe(self, request: pb.LogsRequest) -> AbstractAsyncContextManager[LogReader]: ...
+    def subscribe(self, request: pb.LogsRequest, grep: str = "") -> AbstractAsyncContextManager[LogReader]: ...
 
 
-async def read_logs(
+@dataclass(frozen=True, slots=True)
+class TaskSelection:
+    """The tasks of a subscription: `current` lists them, and `includes` returns whether a new one belongs to them."""
+
+    current: Callable[[StoreView], Iterable[Task]]
+    includes: Callable[[StoreView, Task], bool]
+
+
+def read_logs(
     store: ApiStore, broker: LogSubscriptionBroker, request: pb.LogsRequest
 ) -> AsyncGenerator[pb.LogsResponse, None]:
     """Yield the log lines of a service or task. With `follow`, include the service's new tasks."""
-    service_id, tasks = _resolve_tasks(store, request.ref)
-    # Start the watch with no await after reading the tasks, so that none is missed.
-    with _NewTaskWatcher(store, service_id if request.follow else "") as watcher:
-        async with broker.subscribe(request) as reader:
-            warnings = reader.add(_group_by_node(watcher.filter_new(tasks)))
+    return subscribe_to_tasks(store, broker, request, _resolve_tasks(store, request.ref))
+
+
+async def subscribe_to_tasks(
+    store: ApiStore, broker: LogSubscriptionBroker, request: pb.LogsRequest, selection: TaskSelection, grep: str = ""
+) -> AsyncGenerator[pb.LogsResponse, None]:
+    """Yield the log lines of the selected tasks. With `follow`, include new ones."""
+    # Read the tasks with no await after starting the watch, so that none is missed.
+    with _NewTaskWatcher(store, selection, follow=request.follow) as watcher:
+        tasks = watcher.filter_new(selection.current(store.view()))
+        async with broker.subscribe(request, grep) as reader:
+            warnings = reader.add(_group_by_node(tasks))
             if warnings:
                 yield pb.LogsResponse(warnings=_replace_node_ids(store, warnings))
             while True:
@@ -78,17 +94,18 @@ async def read_last_lines(store: ApiStore, broker: LogSubscriptionBroker, task_i
 
 
 class _NewTaskWatcher:
-    """Finds a service's newly assigned tasks, whose logs have not been requested yet."""
+    """Finds a selection's newly assigned tasks, whose logs have not been requested yet."""
 
-    def __init__(self, store: ApiStore, service_id: str) -> None:
+    def __init__(self, store: ApiStore, selection: TaskSelection, *, follow: bool) -> None:
         self._store = store
-        self._service_id = service_id
+        self._selection = selection
+        self._follow = follow
         self._seen: set[str] = set()
         self._stack = ExitStack()
         self._watch: Watch | None = None
 
     def __enter__(self) -> Self:
-        if self._service_id:
+        if self._follow:
             self._watch = self._stack.enter_context(self._store.watch(TASKS))
         return self
 
@@ -102,7 +119,7 @@ class _NewTaskWatcher:
         return new
 
     def newly_assigned(self) -> list[Task]:
-        """Return the service's tasks that have come to a node since the last call."""
+        """Return the selected tasks that have come to a node since the last call."""
         if self._watch is None:
             return []
         try:
@@ -111,10 +128,9 @@ class _NewTaskWatcher:
             # A reader that pauses for long falls behind the watch; reread the tasks from the store.
             self._stack.close()
             self._watch = self._stack.enter_context(self._store.watch(TASKS))
-            return self.filter_new(_service_tasks(self._store.view(), self._service_id))
-        return self.filter_new(
-            c.after for c in changes if c.after is not None and c.after.service_id == self._service_id
-        )
+            return self.filter_new(self._selection.current(self._store.view()))
+        view, changed = self._store.view(), (change.after for change in changes if change.after is not None)
+        return self.filter_new(task for task in changed if self._selection.includes(view, task))
 
 
 async def _next_response(store: ApiStore, reader: LogReader, *, follow: bool) -> pb.LogsResponse | None:
@@ -133,7 +149,7 @@ async def _next_response(store: ApiStore, reader: LogReader, *, follow: bool) ->
     return _build_response(store, *found)
 
 
-def _resolve_tasks(store: ApiStore, ref: str) -> tuple[str, list[Task]]:
+def _resolve_tasks(store: ApiStore, ref: str) -> TaskSelection:
     view = store.view()
     try:
         service = find_service(view, ref)
@@ -141,10 +157,11 @@ def _resolve_tasks(store: ApiStore, ref: str) -> tuple[str, list[Task]]:
         if error.code is not Code.NOT_FOUND:
             raise
         try:
-            return "", [find_task(view, ref)]
+            task = find_task(view, ref)
         except SwarmError:
             raise SwarmError(Code.NOT_FOUND, f"no such service or task: {ref}") from None
-    return service.id, _service_tasks(view, service.id)
+        return TaskSelection(lambda _: [task], lambda _, new: new.id == task.id)
+    return TaskSelection(partial(_service_tasks, service_id=service.id), lambda _, new: new.service_id == service.id)
 
 
 def _has_log(store: ApiStore, task_id: str) -> bool:

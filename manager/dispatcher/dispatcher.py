@@ -325,6 +325,10 @@ class Dispatcher:
             self._handle_edge_change(node_change)
         for cluster_change in commit.changes_to(CLUSTERS):
             self._handle_heartbeat_period_change(cluster_change)
+            before, after = cluster_change.before, cluster_change.after
+            if before is not None and after is not None and before.spec.logs != after.spec.logs:
+                for session in self._sessions.values():
+                    session.wake()
 
     def _handle_heartbeat_period_change(self, change: RowChange[Cluster]) -> None:
         """End existing sessions if the heartbeat period changed, since workers learn it only on connecting.

@@ -13,6 +13,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import SwarmError
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
+from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.logs.position import START_OF_LOG, LogCursor
@@ -32,15 +33,21 @@ class ClientLogSubscription:
     """
 
     def __init__(
-        self, request: control_pb2.LogsRequest, dispatcher: Dispatcher, name: Callable[[ClientLogSubscription], str]
+        self,
+        request: control_pb2.LogsRequest,
+        dispatcher: Dispatcher,
+        name: Callable[[ClientLogSubscription], str],
+        grep: str = "",
     ) -> None:
         """
         Args:
             name: returns a new subscription id, by which chunks are routed here.
+            grep: the pattern that the nodes filter by. The caller must not add nodes that would ignore it.
         """
         self._client_request = request
         self._dispatcher = dispatcher
         self._new_id = name
+        self._grep = grep
         self._chunks: asyncio.Queue[tuple[str, pb.LogChunk]] = asyncio.Queue(MAX_QUEUED_CHUNKS)
         self._pending_problems: deque[str] = deque()  # problem messages that did not fit in the queue
         self._positions: dict[
@@ -188,6 +195,7 @@ class ClientLogSubscription:
             since=request.since,
             until=request.until,
             task_since=[positions[task_id].since for task_id in task_ids],
+            grep=self._grep,
         )
 
 
@@ -200,9 +208,9 @@ class LogBroker:
         self._subscriptions: dict[str, ClientLogSubscription] = {}
 
     @asynccontextmanager
-    async def subscribe(self, request: control_pb2.LogsRequest) -> AsyncIterator[ClientLogSubscription]:
+    async def subscribe(self, request: control_pb2.LogsRequest, grep: str = "") -> AsyncIterator[ClientLogSubscription]:
         """Open a subscription with no nodes yet; the workers are told to stop when the block ends."""
-        subscription = ClientLogSubscription(request, self._dispatcher, self._register)
+        subscription = ClientLogSubscription(request, self._dispatcher, self._register, grep)
         try:
             yield subscription
         finally:
@@ -210,6 +218,11 @@ class LogBroker:
                 name: reader for name, reader in self._subscriptions.items() if reader is not subscription
             }
             subscription.cancel()
+
+    def requests(self, node_id: str) -> SessionLogRequests | None:
+        """Return the searches and purges of a node's session, or None if it is not connected."""
+        session = self._dispatcher.get_session(node_id)
+        return None if session is None else session.log_requests
 
     def _register(self, reader: ClientLogSubscription) -> str:
         name = new_id(self._random_bytes)

@@ -158,6 +158,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     def _close_session(self, session: WorkerSession) -> None:
         self._dispatcher.unregister(session)
         session.abandon_tunnel_requests()
+        session.log_requests.abandon()
         self._broker.session_ended(session)
 
     def _welcome(self, session: WorkerSession, name: CertificateSubject) -> pb.ManagerMessage:
@@ -202,6 +203,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             self._dispatcher.report_endpoints(session.node_id, applied.revision, applied.busy)
         elif kind == "logs":
             await self._broker.put_chunk(session.node_id, message.logs)
+        elif kind == "log_reply":
+            session.log_requests.deliver(message.log_reply)
         elif kind == "unserved_ports":
             ports = tuple(from_proto(port, UnservedPort) for port in message.unserved_ports.ports)
             await self._dispatcher.update_node(session.node_id, features.UNSERVED_PORTS, unserved_ports=ports)

@@ -18,13 +18,15 @@ from swarmpy.manager.dispatcher.assignments import AssignmentTracker, TaskTempla
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSubscription
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
+from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
 from swarmpy.manager.policy.network_requirements import has_container_on_encrypted_network
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.network_keys import KeyRing
-from swarmpy.model.node import Node
+from swarmpy.model.node import Capability, Node
 from swarmpy.model.rotation import issuing_digest
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import to_proto
@@ -86,7 +88,9 @@ class WorkerSession:
         self._unsent_queries: deque[str] = deque()
         self._tunnel_results: dict[str, asyncio.Future[pb.TunnelResult | None]] = {}
         self._unsent_tunnels: dict[str, pb.TunnelRequest] = {}
+        self._log_settings_sent: LogSettings | None = None
         self._wake = asyncio.Event()
+        self.log_requests = SessionLogRequests(self._wake.set)
 
     def mark_dirty(self, task_id: str) -> None:
         """Mark a task as needing to be sent."""
@@ -199,6 +203,7 @@ class WorkerSession:
         if self.ended is None:
             self.ended = error
         self.abandon_tunnel_requests()
+        self.log_requests.abandon()
         self._wake.set()
 
     def wake(self) -> None:
@@ -238,6 +243,7 @@ class WorkerSession:
         if self._acknowledged > self._ack_sent:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))
+        yield from self._log_settings_messages(view)  # first, since new tasks need the default log driver
         if not self._holds_tasks:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
                 yield pb.ManagerMessage(assignments=assignments)
@@ -263,6 +269,7 @@ class WorkerSession:
             yield pb.ManagerMessage(stats_period=pb.StatsPeriod(period_s=self._stats_period_s))
         while self._subscriptions:
             yield pb.ManagerMessage(log_subscription=self._subscriptions.popleft())
+        yield from self.log_requests.take_messages()
         while self._unsent_queries:
             if (pending := self._dns_queries.get(self._unsent_queries.popleft())) is not None:
                 yield pb.ManagerMessage(name_question=pending[0])
@@ -281,6 +288,15 @@ class WorkerSession:
         if managers != self._managers_sent:
             self._managers_sent = managers
             yield pb.ManagerMessage(managers=pb.ManagerList(managers=managers))
+
+    def _log_settings_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
+        """Yield changed log settings, if the node knows them. Others do not need the driver's credentials."""
+        cluster, node = find_cluster(view), view.get(NODES, self.node_id)
+        if cluster is None or node is None or Capability.KEPT_LOGS not in node.description.capabilities:
+            return
+        if cluster.spec.logs != self._log_settings_sent:
+            self._log_settings_sent = cluster.spec.logs
+            yield pb.ManagerMessage(log_settings=cast(types_pb2.LogSettings, to_proto(cluster.spec.logs)))
 
     def _key_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
         """Yield changed network encryption keys, if the node is on an encrypted network."""

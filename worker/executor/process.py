@@ -354,7 +354,7 @@ class ProcessExecutor:
         self, assignment: Assignment, owner: tuple[int, int] | None = None, *, is_running: bool = False
     ) -> TaskLog:
         try:
-            driver = assignment.version.task.log_driver
+            driver = self._logs.driver_for(assignment)
             return self._logs.open(assignment.id, driver, owner, partial(log_source, assignment), runs=is_running)
         except OSError as error:
             raise disk_error(self._directories.task_dir(assignment.id), error) from error

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
+
+import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import invalid, not_supported
@@ -14,9 +17,13 @@ from swarmpy.model.logs.log_options import DRIVERS, find_problems, has_local_cop
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.layouts import JSON, LOCAL, LogFileFormat
+from swarmpy.worker.logs.retention import missing_space_bytes
+from swarmpy.worker.logs.stored_file import list_oldest_first
 
 _DEFAULT_SIZE_BYTES: Final = 10 * 1024 * 1024
 _DEFAULT_FILES: Final = 3
+_DISK_CHECK_BYTES: Final = 1024 * 1024
+_log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +77,8 @@ class LogFile:
         self._clock = clock
         self._descriptor: int | None = None
         self._size_bytes = 0
+        self._unchecked_bytes = 0
+        self._has_shrunk = False
         self._lost_lines = 0
         self.dropped_lines = 0
         self.listeners: list[Callable[[], None]] = []
@@ -106,16 +115,17 @@ class LogFile:
             self.dropped_lines += len(pieces)
 
     def close(self) -> None:
-        """Close the file and notify its followers."""
-        if self._descriptor is not None:
-            os.close(self._descriptor)
-            self._descriptor = None
+        """Close the file and notify its followers. The next line opens it again."""
+        self._close_descriptor()
         for listener in self.listeners:
             listener()
 
     def _write(self, block: bytes) -> bool:
         """Write all of `block` or nothing. Return False on failure, such as a full disk."""
         try:
+            self._unchecked_bytes += len(block)
+            if self._unchecked_bytes > _DISK_CHECK_BYTES:
+                self._stop_growing_if_disk_is_low()
             if self._size_bytes and self._size_bytes + len(block) > self._options.max_size_bytes:
                 self._rotate()
             descriptor = self._open()
@@ -140,10 +150,28 @@ class LogFile:
             self._descriptor = descriptor
         return self._descriptor
 
-    def _rotate(self) -> None:
+    def _close_descriptor(self) -> None:
         if self._descriptor is not None:
             os.close(self._descriptor)
-            self._descriptor = None
+        self._descriptor, self._size_bytes = None, 0
+
+    def _stop_growing_if_disk_is_low(self) -> None:
+        """Free at least as much as was written since the last check, if the disk is nearly full."""
+        self._unchecked_bytes = 0
+        disk = shutil.disk_usage(self._path.parent)
+        if not missing_space_bytes(disk.total, disk.free):
+            return
+        if not self._has_shrunk:
+            self._has_shrunk = True
+            _log.warning("log_shortened", path=str(self._path), reason="the disk is nearly full")
+        files = list_oldest_first(self._path.parent)
+        for path in files[:1] if len(files) > 1 else ():
+            path.unlink()
+        if len(files) <= 2:
+            self._rotate()  # so that the next check can delete these lines, and keep newer ones
+
+    def _rotate(self) -> None:
+        self._close_descriptor()
         names = [self._path]
         names += [self._path.with_name(f"{self._path.name}.{i}") for i in range(1, self._options.max_files)]
         if len(names) == 1:
@@ -151,7 +179,6 @@ class LogFile:
         for older, newer in zip(reversed(names[1:]), reversed(names[:-1]), strict=True):
             if newer.exists():
                 newer.replace(older)
-        self._size_bytes = 0
 
 
 def _terminate_partial_line(descriptor: int) -> int:

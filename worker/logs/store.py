@@ -18,13 +18,16 @@ import structlog
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec import LogDriver
+from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
+from swarmpy.worker.logs.archive import LogArchive
 from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.reader import LogReadExecutor
 from swarmpy.worker.logs.sending.drivers import FORWARDING_DRIVERS, LogDrivers
 from swarmpy.worker.logs.sending.sender import LogSender
 from swarmpy.worker.logs.sending.source import LogSource
+from swarmpy.worker.logs.stored_file import list_oldest_first
 from swarmpy.worker.logs.tap import AttachOutputBuffer
 
 # With 500 busy tasks, one loop iteration reads 16 MiB in about 20 ms. A single task still gets 300 MB/s.
@@ -161,7 +164,10 @@ class TaskLog:
 
 
 class LogStore:
-    """Manages the logs under `tasks/`. A log is open while its task is prepared or running."""
+    """Manages the logs under `tasks/`. A log is open while its task is prepared or running.
+
+    `archive` has the logs of removed tasks, in the sibling directory `logs/`.
+    """
 
     def __init__(
         self,
@@ -180,6 +186,7 @@ class LogStore:
         self.read_executor = LogReadExecutor(executor)
         self.processes = processes or ForkServerClient()
         self.drivers = drivers or LogDrivers(clock, random.Random())
+        self.archive = LogArchive(tasks_directory.with_name("logs"), clock)
         self._tasks = tasks_directory
         self._clock = clock
         self._open: dict[str, TaskLog] = {}
@@ -202,6 +209,21 @@ class LogStore:
     def directory(self, task_id: str) -> Path:
         """Return the directory of a task's log files."""
         return self._tasks / task_id / "logs"
+
+    def driver_for(self, task: Assignment) -> LogDriver:
+        """Return a task's log driver: its own or, for a service without log settings, the cluster's default."""
+        driver = task.version.task.log_driver
+        return driver if task.local or driver != LogDriver() else self.archive.settings.default_driver
+
+    def clear(self, task_id: str) -> int:
+        """Delete a task's log files and return their size. A running task continues in a new file. Raises OSError."""
+        if (log := self._open.get(task_id)) is not None:
+            log.file.close()
+        size_bytes = 0
+        for path in list_oldest_first(self.directory(task_id)):
+            size_bytes += path.stat().st_size
+            path.unlink()
+        return size_bytes
 
     def get(self, task_id: str) -> TaskLog | None:
         """Return the open log of a task; None before it is prepared and after it has ended."""

@@ -47,6 +47,9 @@ class OpenLogFile:
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
 
+    def read(self, offset: int, size_bytes: int) -> bytes:
+        return os.pread(self._descriptor, size_bytes, offset)
+
     def read_after(self, place: int, size_bytes: int = BLOCK_BYTES) -> LogRowBlock:
         """Return the complete rows within `size_bytes` from `place`, reading further if needed to get one."""
         data = os.pread(self._descriptor, size_bytes, place)
@@ -95,6 +98,17 @@ class OpenLogFile:
         found = self._first_time(self.read_after(0, _PROBE_BYTES))
         return None if found is None else found[1]
 
+    def last_timestamp(self) -> float | None:
+        """Return the time of the last valid row; None if there is none."""
+        offset = self.size
+        while offset > 0:
+            block = self.read_before(offset)
+            for row in reversed(block.rows):
+                if (line := self.layout.decode(row)) is not None:
+                    return line.at
+            offset = block.start
+        return None
+
     def _first_after(self, offset: int) -> tuple[int, float] | None:
         """Return the offset and time of the first row that starts after `offset`."""
         cut = self.read_after(offset, _PROBE_BYTES)
@@ -113,6 +127,16 @@ class OpenLogFile:
                 return offset, line.at
             offset += len(row) + 1
         return None
+
+
+def list_oldest_first(directory: Path) -> list[Path]:
+    """Return the files of a log that is not being rotated."""
+    files: list[Path] = []
+    for layout in LAYOUTS:
+        rotated = (path for path in directory.glob(f"{layout.file_name}.*") if path.suffix[1:].isdigit())
+        files += sorted(rotated, key=lambda path: int(path.suffix[1:]), reverse=True)
+        files += directory.glob(layout.file_name)
+    return files
 
 
 def open_newest_first(directory: Path) -> Iterator[OpenLogFile]:

@@ -12,6 +12,7 @@ import structlog
 
 from swarmpy.worker.logs.follow import FULL_RANGE, LogRange, read_log
 from swarmpy.worker.logs.format import LogLine
+from swarmpy.worker.logs.matching import line_filter
 from swarmpy.worker.logs.store import LogStore
 
 MAX_SUBSCRIPTIONS: Final = 64
@@ -26,6 +27,7 @@ class Subscription:
     task_ids: tuple[str, ...]
     extent: LogRange = FULL_RANGE
     since: Mapping[str, float] = field(default_factory=dict)
+    grep: str = ""
 
     def range_for(self, task_id: str) -> LogRange:
         since = self.since.get(task_id, 0.0)
@@ -133,9 +135,17 @@ class LogSubscriptions:
         reading = read_log(self._store, task_id, subscription.range_for(task_id), self._is_live, asyncio.Event())
         try:
             async with aclosing(reading) as parts:
-                async for part in parts:
-                    await self._send(LogChunk(subscription.id, task_id, part))
+                async for lines in parts:
+                    if part := await self._filter(lines, subscription.grep):
+                        await self._send(LogChunk(subscription.id, task_id, part))
+        except ValueError as error:
+            await self._send(LogChunk(subscription.id, task_id, problem=str(error)))
         except OSError as error:
             _log.warning("log_read_failed", task=task_id, error=str(error))
             problem = f"the log of task {task_id} cannot be read: {error.strerror}"
             await self._send(LogChunk(subscription.id, task_id, problem=problem))
+
+    async def _filter(self, lines: tuple[LogLine, ...], grep: str) -> tuple[LogLine, ...]:
+        if not grep:
+            return lines
+        return tuple(await self._store.read_executor.run(lambda: line_filter(grep).select(lines)))

@@ -150,6 +150,7 @@ def subscription_from_proto(message: pb.LogSubscription) -> Subscription:
         task_ids=tuple(message.task_ids),
         extent=LogRange(message.follow, tail, message.since, message.until),
         since=dict(zip(message.task_ids, message.task_since, strict=False)),
+        grep=message.grep,
     )
 
 

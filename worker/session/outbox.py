@@ -107,6 +107,11 @@ class Outbox:
         self._responses.append(pb.WorkerMessage(tunnel_result=result))
         self._wake.set()
 
+    def put_log_reply(self, reply: pb.LogReply) -> None:
+        """Queue the reply to a log request. The leader waits for each, which bounds this queue."""
+        self._responses.append(pb.WorkerMessage(log_reply=reply))
+        self._wake.set()
+
     async def put_stats(self, report: bytes) -> None:
         """Send a stats report. Waits for the previous one instead of replacing it, because reports hold increments."""
         await self._stats.put(pb.WorkerMessage(stats=pb.StatsSample(report=report)))

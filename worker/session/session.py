@@ -23,11 +23,14 @@ from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError
+from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.node import NodeDescription, NodeSecurity
+from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.status import connect_failure_reason, to_error
 from swarmpy.worker.assignments import AssignmentChanges, AssignmentReferences, diff, resolve
 from swarmpy.worker.concurrency.timers import Timers
+from swarmpy.worker.logs.catalog import LogCatalog
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.logs.subscriptions import LogSubscriptions
 from swarmpy.worker.session import messages
@@ -35,6 +38,7 @@ from swarmpy.worker.session.dns_queries import SessionDnsQueries
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 from swarmpy.worker.session.heartbeat_thread import HeartbeatThread
 from swarmpy.worker.session.local_node import SessionCallbacks, SessionHelloInfo
+from swarmpy.worker.session.log_requests import SessionLogRequests
 from swarmpy.worker.session.outbox import Outbox
 from swarmpy.worker.session.role import NodeRemovalDetector
 from swarmpy.worker.session.stats.reporters import SessionStatsReporter, TakeVersionCounts, VersionCountsReporter
@@ -156,6 +160,7 @@ class Session:
         self._left = self._is_outdated = False
         self._ping_s = PING_S
         self._subscriptions: LogSubscriptions | None = None
+        self._log_requests: SessionLogRequests | None = None
         self._dns_queries: SessionDnsQueries | None = None
         self._stats: SessionStatsReporter | None = None
         self._versions: VersionCountsReporter | None = None
@@ -313,6 +318,8 @@ class Session:
             async with self._backup_heartbeats(welcome.heartbeat_period_s), asyncio.TaskGroup() as group:
                 subscriptions = LogSubscriptions(self._logs, self._runner.is_live, outbox.put_chunk, group)
                 self._subscriptions = subscriptions
+                catalog, node_id = LogCatalog(self._logs, self._runner.service_tasks), self._hello_info.node_id
+                self._log_requests = SessionLogRequests(catalog, node_id, outbox.put_log_reply, self._clock, group)
                 self._dns_queries = SessionDnsQueries(self._callbacks.name_server, outbox.put_dns_response, group)
                 self._stats = SessionStatsReporter(self._sampler, outbox.put_stats, group)
                 take, send = self._take_version_counts, outbox.put_version_counts
@@ -321,12 +328,14 @@ class Session:
                 ended = await self._read_all(call)
                 writer.cancel()
                 subscriptions.close()
+                self._log_requests.close()
                 self._dns_queries.close()
                 self._stats.close()
                 self._versions.close()
             return ended
         finally:
             self._outbox = self._subscriptions = self._dns_queries = self._stats = self._versions = None
+            self._log_requests = None
             outbox.close()
 
     def _backup_heartbeats(self, period_s: float) -> contextlib.AbstractAsyncContextManager[object]:
@@ -359,6 +368,11 @@ class Session:
                 self._runner.reports.acknowledge(message.status_ack.sequence)
             case "log_subscription":
                 self._subscribe(message.log_subscription)
+            case "log_request":
+                assert self._log_requests is not None, "messages are handled only during a session"
+                self._log_requests.put(message.log_request)
+            case "log_settings":
+                self._logs.archive.configure(from_proto(message.log_settings, LogSettings))
             case "managers":
                 self._update_managers(message.managers.managers)
             case "node":

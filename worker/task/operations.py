@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -37,6 +37,7 @@ _CLEANUP_OPERATIONS: Final = frozenset(
 _log = structlog.get_logger()
 
 ServiceListener = Callable[[Assignment, TaskStatus, TaskStatus | None], None]
+KeepLog = Callable[[Assignment, TaskStatus], Awaitable[None]]
 
 
 class TaskOperations:
@@ -50,6 +51,7 @@ class TaskOperations:
         clock: Clock,
         on_local: Callable[[str, TaskStatus], None],
         on_service: ServiceListener,
+        keep_log: KeepLog | None = None,
     ) -> None:
         """
         Args:
@@ -62,6 +64,7 @@ class TaskOperations:
         self._clock = clock
         self._on_local = on_local
         self._on_service = on_service
+        self._keep_log = keep_log
         self._methods = {
             TaskOperationKind.ACCEPT: self._accept,
             TaskOperationKind.PREPARE: self._prepare,
@@ -349,6 +352,8 @@ class TaskOperations:
         tracked.released = True
 
     async def _remove(self, tracked: TrackedTask) -> None:
+        if self._keep_log is not None and not tracked.assignment.local:
+            await self._keep_log(tracked.assignment, tracked.status)
         executor = self.executor(tracked)
         if executor is not None:
             await executor.remove(tracked.id)

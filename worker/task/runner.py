@@ -28,7 +28,7 @@ from swarmpy.worker.task.draining import ConnectionDrainTracker, CountConnection
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.health_monitor import HealthMonitor
 from swarmpy.worker.task.journal import Journal
-from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, TaskOperations
+from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, KeepLog, TaskOperations
 from swarmpy.worker.task.orphans import OrphanProcessReaper
 from swarmpy.worker.task.outcome import no_record_error
 from swarmpy.worker.task.reports import TaskStatusOutbox
@@ -72,6 +72,7 @@ class TaskRunner:
         connections: CountConnections = no_connections,
         events: TaskEvents | None = None,
         is_kept: Callable[[str], bool] | None = None,
+        keep_log: KeepLog | None = None,
     ) -> None:
         """
         Args:
@@ -84,6 +85,7 @@ class TaskRunner:
             connections: returns the number of direct network connections to each task.
             events: receives status changes of service tasks, and health changes of all tasks.
             is_kept: returns whether an ID without a task record belongs to a standalone container, which is no orphan.
+            keep_log: saves a service task's log before its files are deleted; None deletes the log too.
         """
         self._executors = executors
         self._journal = journal
@@ -100,7 +102,7 @@ class TaskRunner:
         self._local_listeners: list[LocalTaskListener] = []
         self.recovered = asyncio.Event()
         self._operations = TaskOperations(
-            executors, journal, self.reports, clock, self._notify_local, self._notify_service
+            executors, journal, self.reports, clock, self._notify_local, self._notify_service, keep_log
         )
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health)
 
@@ -117,6 +119,10 @@ class TaskRunner:
     def statuses(self) -> Mapping[str, TaskStatus]:
         """The status of every service task, by ID."""
         return {i: h.status for i, h in self._tasks.items() if not h.assignment.local}
+
+    def service_tasks(self) -> dict[str, tuple[Assignment, TaskStatus]]:
+        """Return every service task and its status by ID, including tasks that are being removed."""
+        return {i: (one.assignment, one.status) for i, one in self._tasks.items() if not one.assignment.local}
 
     def status(self, task_id: str) -> TaskStatus | None:
         """Return the status of a service task or local task, or None if the task is unknown."""

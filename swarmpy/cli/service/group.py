@@ -22,7 +22,9 @@ COMMANDS: Final = {
     ),
     "history": LazyCommandEntry("swarmpy.cli.service.history:history", "List the last ten versions of a service"),
     "inspect": LazyCommandEntry("swarmpy.cli.service.inspect:inspect", "Show services in detail"),
-    "logs": LazyCommandEntry("swarmpy.cli.service.logs:logs", "Fetch the logs of a service or task"),
+    "logs": LazyCommandEntry(
+        "swarmpy.cli.service.logs:logs", "Fetch the logs of a service or task, even a removed one"
+    ),
     "ls": LazyCommandEntry("swarmpy.cli.service.ls:ls", "List services"),
     "pause": LazyCommandEntry("swarmpy.cli.service.control:pause", "Pause the update of services"),
     "port-forward": LazyCommandEntry(
@@ -33,6 +35,9 @@ COMMANDS: Final = {
     ),
     "promote": LazyCommandEntry("swarmpy.cli.service.control:promote", "Approve canaries and update the other tasks"),
     "ps": LazyCommandEntry("swarmpy.cli.service.ps:ps", "List the tasks of services"),
+    "purge-logs": LazyCommandEntry(
+        "swarmpy.cli.service.logs:purge_logs", "Delete the logs of a service or task on all nodes"
+    ),
     "rebalance": LazyCommandEntry(
         "swarmpy.cli.service.rebalance:rebalance", "Redistribute tasks evenly across the available nodes"
     ),

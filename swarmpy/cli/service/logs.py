@@ -1,123 +1,175 @@
-"""`swarmpy service logs`."""
+"""`swarmpy service logs`, `swarmpy stack logs` and `swarmpy service purge-logs`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
 
 import click
+from msgspec.structs import replace
 
+from swarmpy import units
+from swarmpy.cli.batch import confirm
 from swarmpy.cli.flags.times import log_since_option, log_until_option, parse_time_flag
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.output.log_lines import LogOutput
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import short_id
-from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
-    from swarmpy.client import Client, LogLine
+    from swarmpy.client import Client, LogBatch, LogLine
+
+_OPTIONS: Final = (
+    click.option("-f", "--follow", is_flag=True, help="Follow the log output."),
+    click.option("--grep", default="", metavar="PATTERN", help="Show only lines that match an RE2 regular expression."),
+    click.option(
+        "-n",
+        "--tail",
+        default="all",
+        metavar="NUMBER",
+        help="Number of lines to show from the end of each task's logs (default: all).",
+    ),
+    log_since_option,
+    log_until_option,
+    click.option("--details", is_flag=True, help="Show the node ID and task ID of each line."),
+    click.option("-t", "--timestamps", is_flag=True, help="Show timestamps."),
+    click.option("--raw", is_flag=True, help="Print raw lines, without the task name prefix."),
+    click.option("--no-resolve", is_flag=True, help="Do not map IDs to names."),
+    click.option("--no-task-ids", is_flag=True, help="Do not include task IDs."),
+    click.option("--no-trunc", is_flag=True, help="Do not truncate IDs."),
+)
+
+
+def _log_options(command: Callable[..., None]) -> Callable[..., None]:
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
 
 
 @click.command()
-@click.option("-f", "--follow", is_flag=True, help="Follow the log output.")
-@click.option(
-    "-n",
-    "--tail",
-    default="all",
-    metavar="NUMBER",
-    help="Number of lines to show from the end of each task's logs (default: all).",
-)
-@log_since_option
-@log_until_option
-@click.option("--details", is_flag=True, help="Show the node ID and task ID of each line.")
-@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
-@click.option("--raw", is_flag=True, help="Print raw lines, without the task name prefix.")
-@click.option("--no-resolve", is_flag=True, help="Do not map IDs to names.")
-@click.option("--no-task-ids", is_flag=True, help="Do not include task IDs.")
-@click.option("--no-trunc", is_flag=True, help="Do not truncate IDs.")
+@_log_options
 @click.argument("ref", metavar="SERVICE|TASK")
 @click.pass_obj
-def logs(
-    session: Session,
-    ref: str,
-    follow: bool,
-    tail: str,
-    since: str,
-    until: str,
-    details: bool,
-    timestamps: bool,
-    raw: bool,
-    no_resolve: bool,
-    no_task_ids: bool,
-    no_trunc: bool,
+def logs(session: Session, /, ref: str, **options: Any) -> None:
+    """Fetch the logs of a service or task, even a removed one."""
+    _show_logs(session, ref, "", **options)
+
+
+@click.command("logs")
+@_log_options
+@click.argument("stack")
+@click.pass_obj
+def stack_logs(session: Session, /, stack: str, **options: Any) -> None:
+    """Fetch the logs of a stack's services, even removed ones."""
+    _show_logs(session, "", stack, **options)
+
+
+@click.command("purge-logs")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation.")
+@click.argument("ref", metavar="SERVICE|TASK")
+@click.pass_obj
+def purge_logs(session: Session, ref: str, force: bool) -> None:
+    """Delete the logs of a service or task on all nodes."""
+    if not force and not confirm(session, f"WARNING! This will delete all that {ref} has logged, on all nodes."):
+        raise precondition("no logs were deleted: confirm, or use --force")
+    purged = session.run(lambda client: client.purge_logs(ref))
+    session.echo(f"Deleted the logs of {purged.tasks} task(s): {units.human_bytes(purged.size_bytes)}")
+    if purged.missing:
+        nodes = "; ".join(map(str, purged.missing))
+        raise SwarmError(Code.UNAVAILABLE, f"logs may remain ({nodes}): run the command again later", retryable=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _PrefixFormat:
+    """The flags for what precedes each line, which is `web.1.abcdef@node    | ` by default."""
+
+    details: bool
+    timestamps: bool
+    raw: bool
+    no_resolve: bool
+    no_task_ids: bool
+    no_trunc: bool
+
+    def of_task(self, line: LogLine) -> str:
+        """Return the part of the prefix that all lines of a task share."""
+        task, node = (short_id(one, no_trunc=self.no_trunc) for one in (line.task_id, line.node_id))
+        if not self.no_resolve:
+            node = line.node_name or node
+            if line.service:
+                task = f"{line.service}.{line.slot}" + ("" if self.no_task_ids else f".{task}")
+        details = f"com.docker.swarm.node.id={line.node_id},com.docker.swarm.task.id={line.task_id} "
+        return ("" if self.raw else f"{task}@{node}    | ") + (details if self.details else "")
+
+
+def _show_logs(
+    session: Session, ref: str, stack: str, *, follow: bool, grep: str, tail: str, since: str, until: str, **flags: bool
 ) -> None:
-    """Fetch the logs of a service or task."""
-    if tail != "all" and not is_whole_number(tail):
+    if tail != "all" and not (units.is_whole_number(tail) and int(tail) < 2**63):
         raise usage_error(f'invalid argument "{tail}" for "--tail": use a number or "all"')
-    since_at = parse_time_flag("since", since, session.now()) if since else 0.0
-    until_at = parse_time_flag("until", until, session.now()) if until else 0.0
+    if not grep.isascii() and grep != grep.encode(errors="replace").decode():
+        raise usage_error('invalid argument for "--grep": the pattern must be UTF-8')
+    extent: dict[str, Any] = {
+        "follow": follow,
+        "tail": None if tail == "all" else int(tail),
+        "since": parse_time_flag("since", since, session.now()) if since else 0.0,
+        "until": parse_time_flag("until", until, session.now()) if until else 0.0,
+    }
 
     async def work(client: Client) -> None:
-        names = await _LogPrefixFormatter.create(
-            client, ref, resolve=not (raw or no_resolve), ids=not no_task_ids, full=no_trunc
-        )
-        last = None if tail == "all" else int(tail)
-        output = LogOutput(session.out, session.err)
-        async for batch in client.logs(ref, follow=follow, tail=last, since=since_at, until=until_at):
-            for line in batch.lines:
-                stamp = f"{format_timestamp(line.at)} " if timestamps else ""
-                prefix = "" if raw else f"{names.format_prefix(line)}    | "
-                details_prefix = f"{_format_details(line)} " if details else ""
-                data = line.data if line.partial else line.data + b"\n"
-                output.put(line.task_id, f"{stamp}{prefix}{details_prefix}", data, stderr=line.stderr)
-            output.flush()
-            for warning in batch.warnings:
-                session.warn(f"Warning: {warning}")
-        output.end()
+        prefix_format = _PrefixFormat(**flags)
+        try:
+            await _print(session, client.search_logs(ref, stack=stack, grep=grep, **extent), prefix_format)
+        except SwarmError as error:
+            if error.code is not Code.NOT_SUPPORTED:
+                raise
+            if stack or grep:
+                raise precondition("the leader runs a release that cannot search logs: upgrade all managers") from error
+            await _print(session, _logs_from_older_leader(client, ref, extent), prefix_format)
 
     session.run(work)
 
 
-class _LogPrefixFormatter:
-    """Builds the prefix of each log line: `web.1.abcdef@node`."""
-
-    def __init__(self, tasks: dict[str, str], nodes: dict[str, str], *, ids: bool, full: bool) -> None:
-        self._tasks = tasks
-        self._nodes = nodes
-        self._ids = ids
-        self._full = full
-
-    @classmethod
-    async def create(cls, client: Client, ref: str, *, resolve: bool, ids: bool, full: bool) -> _LogPrefixFormatter:
-        from swarmpy.client import TaskFilter
-
-        if not resolve:
-            return cls({}, {}, ids=ids, full=full)
-        try:
-            service = (await client.services.get(ref)).service
-            tasks = await client.tasks.list(TaskFilter(service_ids=(service.id,)))
-        except SwarmError as error:
-            if error.code is not Code.NOT_FOUND:
-                raise
-            try:
-                task, _ = await client.tasks.get(ref)
-            except SwarmError as missing:
-                if missing.code is Code.NOT_FOUND:
-                    raise not_found(f"no such service or task: {ref}") from None
-                raise
-            service = (await client.services.get(task.service_id)).service
-            tasks = [task]
-        nodes = {node.id: node.name for node in await client.nodes.list()}
-        return cls({task.id: f"{service.name}.{task.place}" for task in tasks}, nodes, ids=ids, full=full)
-
-    def format_prefix(self, line: LogLine) -> str:
-        short = short_id(line.task_id, no_trunc=self._full)
-        name = self._tasks.get(line.task_id)
-        task = short if name is None else f"{name}.{short}" if self._ids else name
-        node = self._nodes.get(line.node_id, short_id(line.node_id, no_trunc=self._full))
-        return f"{task}@{node}"
+async def _print(session: Session, batches: AsyncGenerator[LogBatch], prefix_format: _PrefixFormat) -> None:
+    output = LogOutput(session.out, session.err)
+    prefixes: dict[str, str] = {}
+    async with aclosing(batches):
+        async for batch in batches:
+            for line in batch.lines:
+                if (prefix := prefixes.get(line.task_id)) is None:
+                    prefix = prefixes[line.task_id] = prefix_format.of_task(line)
+                if prefix_format.timestamps:
+                    prefix = f"{format_timestamp(line.at)} {prefix}"
+                output.put(line.task_id, prefix, line.data if line.partial else line.data + b"\n", stderr=line.stderr)
+            output.flush()
+            for warning in batch.warnings:
+                session.warn(f"Warning: {warning}")
+    output.end()
 
 
-def _format_details(line: LogLine) -> str:
-    return f"com.docker.swarm.node.id={line.node_id},com.docker.swarm.task.id={line.task_id}"
+async def _logs_from_older_leader(client: Client, ref: str, extent: dict[str, Any]) -> AsyncGenerator[LogBatch]:
+    """Yield the logs of current tasks, with the names that a search would include."""
+    nodes = {node.id: node.name for node in await client.nodes.list()}
+    names: dict[str, tuple[str, str]] = {}
+    async with aclosing(client.logs(ref, **extent)) as batches:
+        async for batch in batches:
+            for task_id in {line.task_id for line in batch.lines} - names.keys():
+                names[task_id] = await _service_and_slot(client, task_id)
+            lines = []
+            for line in batch.lines:
+                service, slot = names[line.task_id]
+                lines.append(replace(line, service=service, slot=slot, node_name=nodes.get(line.node_id, "")))
+            yield replace(batch, lines=tuple(lines))
+
+
+async def _service_and_slot(client: Client, task_id: str) -> tuple[str, str]:
+    try:
+        task, _ = await client.tasks.get(task_id)
+        return (await client.services.get(task.service_id)).service.name, str(task.place)
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+        return "", ""

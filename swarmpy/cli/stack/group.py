@@ -17,6 +17,7 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
+from swarmpy.cli.service.logs import stack_logs
 from swarmpy.cli.session import Session
 from swarmpy.errors import not_found
 from swarmpy.files import is_missing
@@ -61,6 +62,9 @@ Examples:
 @click.group(cls=CommandGroup, epilog=EPILOG, synonyms={"up": "deploy", "down": "rm"})
 def stack() -> None:
     """Manage stacks defined in Compose files."""
+
+
+stack.add_command(stack_logs)
 
 
 @stack.command()

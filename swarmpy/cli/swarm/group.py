@@ -26,6 +26,7 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
 from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, USER_PORT_FLAGS, apply_edge_flags, apply_user_port_flags
+from swarmpy.cli.swarm.log_flags import LOG_FLAGS, apply_log_flags, log_settings_warnings
 from swarmpy.cli.swarm.restore import restore
 from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
@@ -56,6 +57,7 @@ SETTINGS_FLAGS: Final = (
     ),
     Flag("snapshot-interval", "NUMBER", "Number of log entries between Raft snapshots (default: 10000)"),
     Flag("task-history-limit", "NUMBER", "Number of stopped tasks to keep per slot (default: 5)"),
+    *LOG_FLAGS,
     *EDGE_FLAGS,
     *USER_PORT_FLAGS,
 )
@@ -278,6 +280,8 @@ def update(session: Session, /, **values: Any) -> None:
         cluster = (await client.cluster.get()).cluster
         spec = _apply_settings(cluster.spec, flags)
         await client.cluster.update(cluster, spec)
+        for warning in await log_settings_warnings(client, cluster.spec.logs, spec.logs):
+            session.warn(f"Warning: {warning}")
         is_new = spec.autolock and not cluster.spec.autolock
         return (await client.cluster.unlock_keys()).unlock_key if is_new else ""
 
@@ -304,6 +308,7 @@ def _apply_settings(spec: ClusterSpec, flags: FlagValues) -> ClusterSpec:
         "data_path_port": flags.number("data-path-port"),
         "default_addr_pools": flags.items("default-addr-pool") or None,
         "default_addr_mask": flags.number("default-addr-pool-mask-length"),
+        "logs": apply_log_flags(spec.logs, flags),
         "edge": apply_edge_flags(spec.edge, flags),
         "access": apply_user_port_flags(spec.access, flags),
     }

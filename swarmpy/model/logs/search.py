@@ -1,5 +1,6 @@
 """A log search as the leader sends it to nodes, and the pages of lines that come back."""
 
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import msgspec
@@ -10,6 +11,9 @@ from swarmpy.model.base import Model
 from swarmpy.model.pattern import parse_pattern
 
 MAX_LAST_LINES: Final = 10_000
+PAGE_BYTES: Final = 128 * 1024
+_LINE_OVERHEAD_BYTES: Final = 48
+_TASK_BYTES: Final = 256
 MIN_ID_PREFIX: Final = 8
 """A shorter prefix of a removed object's id could be the name of another one."""
 
@@ -55,7 +59,11 @@ class LogSelector(Model, frozen=True):
 
 
 class LogQuery(Model, frozen=True):
-    """A search of one node's logs. The fields are those of `SearchLogsRequest`."""
+    """A search of one node's logs. Most fields are those of `SearchLogsRequest`.
+
+    With `ends_now`, lines written after the start of the search are left out: they would be sent twice with `follow`,
+    or added to a tail.
+    """
 
     selector: LogSelector
     grep: str = ""
@@ -64,6 +72,7 @@ class LogQuery(Model, frozen=True):
     tail: int | None = None
     last: int | None = None
     task_since: dict[str, float] = {}
+    ends_now: bool = False
 
 
 class FoundLine(msgspec.Struct, array_like=True, gc=False):
@@ -95,3 +104,19 @@ def check_search(grep: str, tail: int | None, last: int | None) -> None:
         raise invalid(f"cannot show the last {tail} lines of each task: use 0 or more")
     if last is not None and not 0 <= last <= MAX_LAST_LINES:
         raise invalid(f"cannot show the last {last} lines: use 0 to {MAX_LAST_LINES}")
+
+
+def paginate(entries: Iterable[tuple[FoundLine, LoggedTask]]) -> Iterator[LogPage]:
+    """Group lines, each with its task, into pages. A page ends with the line that takes it to `PAGE_BYTES`."""
+    page, size_bytes = LogPage(), 0
+    for line, task in entries:
+        page.lines.append(line)
+        size_bytes += len(line.data) + _LINE_OVERHEAD_BYTES
+        if task.id not in page.tasks:
+            page.tasks[task.id] = task
+            size_bytes += _TASK_BYTES
+        if size_bytes >= PAGE_BYTES:
+            yield page
+            page, size_bytes = LogPage(), 0
+    if page.lines:
+        yield page

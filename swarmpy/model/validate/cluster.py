@@ -11,17 +11,20 @@ from swarmpy import units
 from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, USER_PORT, is_data_path_port, is_ip_address
 from swarmpy.errors import Problem
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.validate.checks import check_at_least, check_labels
 from swarmpy.model.validate.names import check_node_name
 from swarmpy.model.validate.network import MAX_PREFIX_LENGTH, MIN_PREFIX_LENGTH, check_subnet
 from swarmpy.model.validate.routes import check_edge
 from swarmpy.model.validate.sizes import check_sizes
+from swarmpy.model.validate.task import check_log_driver
 
 MIN_HEARTBEAT_S: Final = 0.1
 MAX_HEARTBEAT_S: Final = 600.0
 MIN_REMOVE_DEAD_MANAGERS_AFTER_S: Final = 60.0
 MIN_REBALANCE_AFTER_S: Final = 10.0
+MIN_LOG_BUDGET_BYTES: Final = 1 << 20
 MIN_CERT_EXPIRY_S: Final = 3600.0
 _NAME: Final = "default"
 
@@ -68,6 +71,15 @@ def _check_spec(spec: ClusterSpec) -> Iterator[Problem]:
     yield from _check_address_pools(spec)
     yield from check_sizes(spec.edge) or check_edge(spec.edge)
     yield from check_user_port(spec)
+    yield from _check_logs(spec.logs)
+
+
+def _check_logs(logs: LogSettings) -> Iterator[Problem]:
+    if not 0 <= logs.retention_s < float("inf"):
+        yield Problem("logs.retention_s", f"{logs.retention_s:g}s is out of range: use a duration such as 14d, or 0")
+    if logs.budget_bytes < MIN_LOG_BUDGET_BYTES:
+        yield Problem("logs.budget_bytes", f"{logs.budget_bytes} bytes are too few: use 1M or more")
+    yield from check_sizes(logs) or check_log_driver("logs.default_driver", logs.default_driver)
 
 
 def _check_address_pools(spec: ClusterSpec) -> Iterator[Problem]:

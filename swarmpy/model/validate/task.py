@@ -35,7 +35,7 @@ def check_task(task: TaskSpec, ports: tuple[PortSpec, ...]) -> Iterator[Problem]
     yield from _check_placement(task.placement)
     yield from check_networks(task.networks, ports)
     yield from reject_standalone_options(task.networks)
-    yield from _check_log_driver(task.log_driver)
+    yield from check_log_driver("task.log_driver", task.log_driver)
     yield from check_at_least("task.force_update", task.force_update, 0)
 
 
@@ -94,9 +94,9 @@ def _check_placement(placement: Placement) -> Iterator[Problem]:
             )
 
 
-def _check_log_driver(driver: LogDriver) -> Iterator[Problem]:
+def check_log_driver(path: str, driver: LogDriver) -> Iterator[Problem]:
     if driver.name and driver.name not in log_options.DRIVERS:
-        yield unsupported_problem("task.log_driver.name", f"the log driver {driver.name!r} is")
+        yield unsupported_problem(f"{path}.name", f"the log driver {driver.name!r} is")
         return
     for option, fault in log_options.find_problems(driver):
-        yield Problem(f"task.log_driver.options{f'[{option!r}]' if option else ''}", fault)
+        yield Problem(f"{path}.options{f'[{option!r}]' if option else ''}", fault)

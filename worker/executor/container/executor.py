@@ -350,7 +350,7 @@ class ContainerExecutor:
     def _open_log(
         self, assignment: Assignment, owner: tuple[int, int] | None = None, *, is_running: bool = False
     ) -> TaskLog:
-        files, driver = self._files(assignment.id), assignment.version.task.log_driver
+        files, driver = self._files(assignment.id), self._logs.driver_for(assignment)
 
         def source() -> LogSource:
             return log_source(assignment, files.image(), files.prepared_at())

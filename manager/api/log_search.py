@@ -1,0 +1,246 @@
+"""The API for kept logs: searches and purges on all nodes.
+
+A search first merges the nodes' stored lines. It then continues with a subscription (`logs.py`) for the new lines of
+`follow`, and for the tasks on nodes of earlier releases, which cannot search.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, aclosing, asynccontextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from swarmpy.api.v1 import control_pb2, dispatcher_pb2, logs_pb2_grpc
+from swarmpy.api.v1 import logs_pb2 as pb
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, invalid, not_found
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.api.log_results import MAX_LAST_BYTES, Entry, NodeLogRequests, NodeResult, last_entries, merge
+from swarmpy.manager.api.logs import LogSubscriptionBroker, TaskSelection, subscribe_to_tasks
+from swarmpy.manager.api.resolve import find_service, find_task
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import Grant, Role
+from swarmpy.model.logs.search import FoundLine, LoggedTask, LogQuery, LogSelector, check_search, paginate
+from swarmpy.model.node import Capability
+from swarmpy.model.service import Service
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+
+MAX_REF_CHARACTERS = 256
+
+
+@dataclass(frozen=True, slots=True)
+class _Subject:
+    """What a request names: every service that has the `name` or is in the `stack`, one service, or one task.
+
+    `ref` is what the nodes match against their removed tasks. `exists` is whether the store has the subject.
+    """
+
+    ref: str = ""
+    name: str = ""
+    stack: str = ""
+    service_id: str = ""
+    task_id: str = ""
+    exists: bool = True
+
+    def tasks(self, view: StoreView) -> list[Task]:
+        """Return its tasks in the store that the caller may read the logs of."""
+        if self.task_id:
+            return [task] if (task := view.get(TASKS, self.task_id)) else []
+        named = view.find(SERVICES, "stack", self.stack) if self.stack else view.find(SERVICES, "name", self.name)
+        services = (*named, *filter(None, [view.get(SERVICES, self.service_id)]))
+        tasks = (task for one in services if self._has(one) for task in view.find(TASKS, "service_id", one.id))
+        return [task for task in tasks if task.state is not TaskState.REJECTED]
+
+    def includes(self, view: StoreView, task: Task) -> bool:
+        service = view.get(SERVICES, task.service_id)
+        return task.id == self.task_id or (service is not None and self._has(service))
+
+    def selector(self, view: StoreView) -> LogSelector:
+        grants = tuple(Grant(grant.role, grant.stacks) for grant in current_caller().grants)
+        return LogSelector(frozenset(task.id for task in self.tasks(view)), self.ref, self.stack, grants)
+
+    def _has(self, service: Service) -> bool:
+        is_named = service.stack == self.stack if self.stack else service.name == self.name
+        return (is_named or service.id == self.service_id) and current_caller().may(Role.LOG_READER, service.stack)
+
+
+class LogsServicer(logs_pb2_grpc.LogsServicer):
+    """Serves the leader's log calls. `get_requests` returns a connected node's end of them."""
+
+    def __init__(
+        self,
+        store: ApiStore,
+        broker: LogSubscriptionBroker,
+        get_requests: Callable[[str], NodeLogRequests | None],
+        clock: Clock,
+        random_bytes: RandomBytes,
+    ) -> None:
+        self._store = store
+        self._broker = broker
+        self._get_requests = get_requests
+        self._clock = clock
+        self._random_bytes = random_bytes
+
+    async def SearchLogs(self, request: pb.SearchLogsRequest, context: Any) -> AsyncIterator[pb.SearchLogsResponse]:  # noqa: N802  # gRPC's name
+        subject = _resolve(self._store.view(), request.ref, request.stack)
+        query = _to_query(request, subject.selector(self._store.view()))
+        yield pb.SearchLogsResponse()  # tells the client that it has reached the leader
+        started_at = self._clock.now()
+        async with self._ask_nodes(dispatcher_pb2.LogRequest(search=msgspec.msgpack.encode(query))) as results:
+            _require_found(subject, results)
+            async with aclosing(self._stored_lines(results, query.last)) as responses:
+                async for response in responses:
+                    yield response
+        searched = {one.node.id: one.searched_at for one in results if one.searched_at}
+        # Without a pattern, a subscription can read an older node's current tasks.
+        yield pb.SearchLogsResponse(missing=_missing(one for one in results if one.is_supported or request.grep))
+        caught_up = pb.SearchLogsResponse(caught_up_at=min(searched.values(), default=started_at))
+        follows = request.follow and not 0 < request.until < started_at
+        if follows:
+            yield caught_up
+        async with aclosing(self._subscribe(subject, request, searched, follow=follows)) as responses:
+            async for response in responses:
+                yield response
+        yield caught_up
+
+    async def PurgeLogs(self, request: pb.PurgeLogsRequest, context: Any) -> pb.PurgeLogsResponse:  # noqa: N802  # the same
+        subject = _resolve(self._store.view(), request.ref, "")
+        selector = msgspec.msgpack.encode(subject.selector(self._store.view()))
+        async with self._ask_nodes(dispatcher_pb2.LogRequest(purge=selector)) as results:
+            _require_found(subject, results)
+        tasks, size_bytes = sum(one.task_count for one in results), sum(one.purged_bytes for one in results)
+        return pb.PurgeLogsResponse(tasks=tasks, size_bytes=size_bytes, missing=_missing(results))
+
+    @asynccontextmanager
+    async def _ask_nodes(self, request: dispatcher_pb2.LogRequest) -> AsyncIterator[list[NodeResult]]:
+        """Send a request to all nodes, and wait for the first result of each. They stop when the block ends."""
+        request.id = new_id(self._random_bytes)
+        nodes = sorted(self._store.view().all(NODES), key=lambda node: node.name)
+        results = [NodeResult(node, self._clock) for node in nodes]
+        with ExitStack() as stack:
+            async with asyncio.TaskGroup() as group:
+                for result in results:
+                    group.create_task(result.start(request, self._get_requests, stack))
+            yield results
+
+    async def _stored_lines(
+        self, results: Sequence[NodeResult], last: int | None
+    ) -> AsyncGenerator[pb.SearchLogsResponse]:
+        async with aclosing(merge(results)) as batches:
+            if last is None:
+                async for batch in batches:
+                    for response in self._to_responses(batch):
+                        yield response
+                return
+            entries, is_cut = await last_entries(batches, last)
+        if is_cut:
+            yield pb.SearchLogsResponse(warnings=[f"only the last {MAX_LAST_BYTES >> 20} MiB of the lines are shown"])
+        for response in self._to_responses(entries):
+            yield response
+
+    async def _subscribe(
+        self, subject: _Subject, request: pb.SearchLogsRequest, searched: Mapping[str, float], *, follow: bool
+    ) -> AsyncGenerator[pb.SearchLogsResponse]:
+        """Yield the lines that the search did not cover. `searched` has the time that it reached on each node."""
+        known: dict[str, LoggedTask] = {}
+
+        def is_wanted(task: Task) -> bool:
+            view = self._store.view()
+            node, service = view.get(NODES, task.node_id), view.get(SERVICES, task.service_id)
+            if node is None or not (follow if Capability.KEPT_LOGS in node.description.capabilities else not grep):
+                return False
+            name = service.name if service else ""
+            known[task.id] = LoggedTask(task.id, task.service_id, name, slot=str(task.place), node_id=node.id)
+            return True
+
+        grep, tail = request.grep, _optional(request, "tail")
+        wanted = control_pb2.LogsRequest(follow=follow, since=request.since, until=request.until)
+        if (count := _optional(request, "last") if tail is None else tail) is not None:
+            wanted.tail = count
+        for task in subject.tasks(self._store.view()):
+            since = math.nextafter(searched[task.node_id], math.inf) if task.node_id in searched else 0.0
+            if since := max(since and max(since, request.since), request.task_since.get(task.id, 0.0)):
+                wanted.task_since[task.id] = since
+        selection = TaskSelection(
+            lambda view: filter(is_wanted, subject.tasks(view)),
+            lambda view, task: subject.includes(view, task) and is_wanted(task),
+        )
+        async with aclosing(subscribe_to_tasks(self._store, self._broker, wanted, selection, grep)) as responses:
+            async for response in responses:
+                lines = (line for line in response.lines if line.task_id in known)
+                for page in self._to_responses((_to_found_line(line), known[line.task_id]) for line in lines):
+                    yield page
+                if response.warnings:
+                    yield pb.SearchLogsResponse(warnings=response.warnings)
+
+    def _to_responses(self, entries: Iterable[Entry]) -> Iterator[pb.SearchLogsResponse]:
+        for page in paginate(entries):
+            view = self._store.view()
+            nodes = (view.get(NODES, node_id) for node_id in {task.node_id for task in page.tasks.values()})
+            page.node_names.update((node.id, node.name) for node in nodes if node is not None)
+            yield pb.SearchLogsResponse(page=msgspec.msgpack.encode(page))
+
+
+def _resolve(view: StoreView, ref: str, stack: str) -> _Subject:
+    if bool(ref) == bool(stack) or len(ref + stack) > MAX_REF_CHARACTERS:
+        raise invalid(f"give either a service, a task or a stack, in at most {MAX_REF_CHARACTERS} characters")
+    if stack:
+        if not current_caller().may(Role.LOG_READER, stack):
+            raise current_caller().denied("read logs", Role.LOG_READER, stack)
+        return _Subject(stack=stack, exists=bool(view.find(SERVICES, "stack", stack)))
+    try:
+        service = find_service(view, ref)
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+    else:
+        return _Subject(ref, name=ref) if ref == service.name else _Subject(service.id, service_id=service.id)
+    try:
+        task = find_task(view, ref)
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+        return _Subject(ref, name=ref, exists=False)
+    return _Subject(task.id, task_id=task.id)
+
+
+def _require_found(subject: _Subject, results: Sequence[NodeResult]) -> None:
+    if subject.exists or any(result.task_count for result in results):
+        return
+    what = f"stack: {subject.stack}" if subject.stack else f"service or task: {subject.ref}"
+    problems = [f"node {node.name} {node.reason}" for node in _missing(results)]
+    unasked = f" (its logs may be on a node that was not searched: {'; '.join(problems[:5])})" if problems else ""
+    raise not_found(f"no such {what}{unasked}")
+
+
+def _to_query(request: pb.SearchLogsRequest, selector: LogSelector) -> LogQuery:
+    tail, last = _optional(request, "tail"), _optional(request, "last")
+    check_search(request.grep, tail, last)
+    ends_now = request.follow or tail is not None or last is not None
+    return LogQuery(
+        selector, request.grep, request.since, request.until, tail, last, dict(request.task_since), ends_now
+    )
+
+
+def _optional(request: Any, field: str) -> int | None:
+    return getattr(request, field) if request.HasField(field) else None
+
+
+def _missing(results: Iterable[NodeResult]) -> list[pb.MissingNode]:
+    return [
+        pb.MissingNode(node_id=one.node.id, name=one.node.name, reason=one.problem) for one in results if one.problem
+    ]
+
+
+def _to_found_line(line: control_pb2.LogLine) -> FoundLine:
+    is_stderr = line.stream == control_pb2.LOG_STREAM_STDERR
+    return FoundLine(line.at, line.task_id, is_stderr, line.data if line.partial else line.data + b"\n")

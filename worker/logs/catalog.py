@@ -1,0 +1,60 @@
+"""All logs of service tasks on a node, whether the tasks are still there or were removed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from swarmpy.model.logs.search import LoggedTask, LogSelector
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import TaskStatus
+from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.logs.retention import TaskEnding
+from swarmpy.worker.logs.scan import SearchedLog
+from swarmpy.worker.logs.store import LogStore
+
+ServiceTasks = Callable[[], Mapping[str, tuple[Assignment, TaskStatus]]]
+
+
+class LogCatalog:
+    """Finds, keeps and purges logs. `tasks` returns the node's service tasks by id, even those being removed."""
+
+    def __init__(self, store: LogStore, tasks: ServiceTasks) -> None:
+        self.store = store
+        self._archive = store.archive
+        self._tasks = tasks
+
+    async def keep(self, task: Assignment, status: TaskStatus) -> None:
+        """Move a stopped service task's log to the archive, before its directory is deleted."""
+        others = (_ending(*one) for one in self._tasks().values() if one[1].state.is_stopped)
+        await self._archive.keep(self.store.directory(task.id), _ending(task, status), others)
+
+    async def select(self, selector: LogSelector, node_id: str) -> list[SearchedLog]:
+        """Return the selected logs. `node_id` is this node's."""
+        archive = self._archive
+        found = {
+            log.task.id: SearchedLog(
+                log.task, (str(archive.directory(log.task.id)),), log.first_at, log.last_at, is_removed=True
+            )
+            for log in await archive.logs()
+            if selector.selects(log.task, node_id)
+        }
+        for task_id, (assignment, _) in self._tasks().items():
+            if selector.selects(task := _logged_task(assignment), node_id):
+                directories = (str(self.store.directory(task_id)), str(archive.directory(task_id)))
+                found[task_id] = SearchedLog(task, directories)
+        return list(found.values())
+
+    async def purge(self, task_id: str) -> int:
+        """Delete what a task has logged so far, and return its size. Raises OSError."""
+        return self.store.clear(task_id) + await self._archive.purge(task_id)
+
+
+def _logged_task(task: Assignment) -> LoggedTask:
+    stack = task.version.labels.get(STACK_LABEL, "")
+    return LoggedTask(task.id, task.service_id, task.version.name, stack, str(task.task_slot), task.node_id)
+
+
+def _ending(task: Assignment, status: TaskStatus) -> TaskEnding:
+    failed = status.state is TaskState.FAILED
+    return TaskEnding(_logged_task(task), status.at, task.version.number, failed, status.exit_code)

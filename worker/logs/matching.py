@@ -1,0 +1,141 @@
+"""Selection of log lines by a regular expression, without decoding the rows that cannot match. Sans-IO.
+
+Decoding a row takes far longer than RE2 needs to pass over it. So a block of a file is first searched as it is stored,
+with a relaxed pattern that matches at least the rows whose text matches. Anchors are dropped, since a row has more than
+the text, and whatever may match a character that JSON escapes also matches any escape sequence:
+
+    ^GET "/a\\sb     becomes     (?:)GET (?:"|ESCAPE)/a(?:\\s|ESCAPE)b
+
+Only the rows that this finds are decoded, and then tested with the real pattern.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from typing import Final
+
+from swarmpy.model.logs.long_lines import PART_BYTES
+from swarmpy.worker.logs.format import LogLine, Stream
+
+MIN_FRAGMENT_ROW_BYTES: Final = PART_BYTES
+"""A row that holds a fragment of a long line is longer than this, with its time and stream."""
+_MAX_MEMORY_BYTES: Final = 16 << 20
+_ESCAPE: Final = r"\\u....|\\."
+_TOKEN: Final = re.compile(
+    r"""
+      (?P<anchor>   [$^] | \\[AzbB] )
+    | (?P<quoted>   \\Q .*? (?:\\E|\Z) )
+    | (?P<verbatim> \(\?P?<\w+> | \\[dw] | \\[-!#-/:-@\[\]-`{-~\ ] )
+    | (?P<escapable>
+          \[ \^? \]? (?: \[:\^?\w+:\] | \\. | [^\]] )* \]
+        | \\[pPx]\{[^}]*\} | \\[pP]. | \\x.. | \\[0-7]{1,3} | \\. | [."\x00-\x1f\x7f]
+      )
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+
+
+def relax(pattern: str) -> str:
+    """Return a pattern that matches the stored row of every line that the valid `pattern` matches."""
+
+    def replace(token: re.Match[str]) -> str:
+        match token.lastgroup:
+            case "anchor":
+                return "(?:)"
+            case "quoted":
+                text = token[0][2:].removesuffix(r"\E")
+                return "".join(rf"(?:\x{{{ord(character):x}}}|{_ESCAPE})" for character in text)
+            case "escapable" if token[0] == r"\C":  # one byte, and an escape may stand for several
+                return r"(?:\C*)"
+            case "escapable":
+                return f"(?:{token[0]}|{_ESCAPE})"
+        return token[0]
+
+    return _TOKEN.sub(replace, pattern)
+
+
+class LineFilter:
+    """Finds the lines that match a pattern. The empty pattern matches all."""
+
+    def __init__(self, pattern: str) -> None:
+        """Compile a pattern. Raises ValueError if it is invalid."""
+        self._search = _compile(pattern) if pattern else None
+        try:
+            self._search_stored = _compile(relax(pattern)) if pattern else None
+        except ValueError:  # relaxing made it too large, so every row is decoded
+            self._search_stored = None
+
+    def in_block(self, block: bytes, decode: Callable[[bytes], LogLine | None]) -> list[LogLine]:
+        """Return the matching lines in a block of stored rows. Corrupt rows and an unfinished last one are skipped."""
+        if self._search_stored is None or _may_have_fragments(block):
+            rows: Iterable[bytes] = block.split(b"\n")[:-1]
+        else:
+            rows = _matching_rows(block, self._search_stored)
+        return self.select(filter(None, map(decode, rows)))
+
+    def select(self, entries: Iterable[LogLine]) -> list[LogLine]:
+        """Return the matching lines, each with its fragments joined.
+
+        A match whose line continues after `entries` is ended with a newline, since the rest may not match.
+        """
+        lines = _join_fragments(entries)
+        if (search := self._search) is None:
+            return lines
+        return [
+            LogLine(line.at, line.stream, line.data + b"\n") if line.is_fragment else line
+            for line in lines
+            if search(line.data.removesuffix(b"\n"), 0) is not None
+        ]
+
+
+@lru_cache(8)
+def line_filter(pattern: str) -> LineFilter:
+    """Return a filter that the readers of a subscription's tasks share."""
+    return LineFilter(pattern)
+
+
+_Search = Callable[[bytes, int], "re.Match[bytes] | None"]
+
+
+def _compile(pattern: str) -> _Search:
+    import re2  # most readers of logs have no pattern
+
+    options = re2.Options()
+    options.log_errors, options.never_capture, options.never_nl = False, True, True
+    options.max_mem = _MAX_MEMORY_BYTES
+    try:
+        search: _Search = re2.compile(pattern.encode(), options).search
+    except re2.error as error:
+        raise ValueError(f"invalid pattern: {error.args[0].decode(errors='replace')}") from error
+    return search
+
+
+def _matching_rows(block: bytes, search: _Search) -> Iterator[bytes]:
+    position = 0
+    while (found := search(block, position)) is not None and (end := block.find(b"\n", found.start())) >= 0:
+        yield block[block.rfind(b"\n", 0, found.start()) + 1 : end]
+        position = end + 1
+
+
+def _may_have_fragments(block: bytes) -> bool:
+    """Return whether a block may have a row as long as a fragment's, by looking for a window without a newline."""
+    step = MIN_FRAGMENT_ROW_BYTES // 2
+    return any(block.find(b"\n", start, start + step) < 0 for start in range(0, len(block) - step, step))
+
+
+def _join_fragments(entries: Iterable[LogLine]) -> list[LogLine]:
+    """Return the entries with each long line in one, which has the position and time of its first fragment."""
+    lines: list[LogLine] = []
+    unfinished: dict[Stream, int] = {}
+    for entry in entries:
+        index = unfinished.pop(entry.stream, None)
+        if index is None:
+            index = len(lines)
+            lines.append(entry)
+        else:
+            lines[index] = LogLine(lines[index].at, entry.stream, lines[index].data + entry.data)
+        if entry.is_fragment:
+            unfinished[entry.stream] = index
+    return lines
