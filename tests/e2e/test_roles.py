@@ -49,7 +49,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 OWN, VIEWED, HIDDEN = STACKS = ("shop", "wiki", "blog")
 """Each user has its role on the first stack, is a viewer of the second, and has nothing on the third."""
-VIEWER, OPERATOR, DEPLOYER, ADMIN = Role
+VIEWER, LOG_READER, OPERATOR, DEPLOYER, ADMIN = Role
 NUMBERS = itertools.count()
 
 
@@ -95,7 +95,8 @@ OBJECT_CALLS = {
     "GetSecret": (VIEWER, by_ref("data")),
     "ListTaskStats": (VIEWER, lambda t: {"service": t.name("web")}),
     "GetStatsHistory": (VIEWER, lambda t: {"service": t.name("web"), "since_s": 60}),
-    "Logs": (OPERATOR, by_ref("web")),
+    "Logs": (LOG_READER, by_ref("web")),
+    "SearchLogs": (LOG_READER, by_ref("web")),
     "AskNameServer": (OPERATOR, lambda t: {"task_id": t.task_id, "query": b"\0\1\1\0\0\1" + bytes(6) + b"\0\0\1\0\1"}),
     "UpdateService": (
         OPERATOR,
