@@ -152,7 +152,7 @@ VOLUME_TRANSFERS: Final = 8
 """Minimum feature level for moving, importing and restoring volumes, and for pinned and superseded claims."""
 
 SWARM_IMAGES: Final = 8
-"""Minimum feature level for images that the swarm keeps, and for the ports on which nodes serve them."""
+"""Minimum feature level for images that the swarm keeps. A node's `image_port` needs none: each session resends it."""
 
 KEPT_LOGS: Final = 8
 """Minimum feature level for the cluster's log settings, and for the log-reader role."""
