@@ -64,6 +64,7 @@ LAYERS: Final = {
 # Modules without side effects: no event loop, clock, randomness, files or network.
 PURE: Final = (
     "swarmpy/model",
+    "swarmpy/dashboard/ansi.py",
     "swarmpy/dashboard/charts.py",
     "swarmpy/dashboard/mirror.py",
     "swarmpy/dashboard/spec_changes.py",

@@ -5,12 +5,13 @@ from __future__ import annotations
 import shlex
 from datetime import datetime
 from typing import Any, Final
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from swarmpy.cli.access.grants import format_expiry, format_grants
 from swarmpy.cli.output import summaries
 from swarmpy.dashboard import status
 from swarmpy.ids import short_id
+from swarmpy.model.access import Role
 from swarmpy.model.release_progress import is_canary
 from swarmpy.model.states import enum_name
 from swarmpy.parsing import autoscaling, backup, release
@@ -24,6 +25,11 @@ _AGE_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 def link(section: str, name: str) -> str:
     """Return the URL of an object's page."""
     return f"/{section}/{quote(name, safe='', errors='replace')}"
+
+
+def logs_link(**parameters: str | int) -> str:
+    """Return the URL of the log page, without the empty parameters."""
+    return f"/logs?{urlencode({name: value for name, value in parameters.items() if value}, errors='replace')}"
 
 
 def number(value: float | None) -> str:
@@ -107,7 +113,9 @@ FILTERS: Final[dict[str, Any]] = {
 GLOBALS: Final[dict[str, Any]] = {
     "is_canary": is_canary,
     "link": link,
+    "logs_link": logs_link,
     "percent": percent,
+    "roles": tuple(Role),
     "node_badge": status.node_badge,
     "run_badge": status.run_badge,
     "service_badge": status.service_badge,

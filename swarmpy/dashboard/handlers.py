@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, Final
 
 import click
-from aiohttp import WSCloseCode, web
+from aiohttp import WSCloseCode, hdrs, web
 from aiohttp.typedefs import Middleware
 
 from swarmpy.aio.cancellation import race
@@ -19,6 +20,7 @@ from swarmpy.client import SwarmError
 from swarmpy.dashboard import auth
 from swarmpy.dashboard.actions.base import Action, Panel
 from swarmpy.dashboard.live import LivePage
+from swarmpy.dashboard.logs import LogRequest, log_file
 from swarmpy.dashboard.pages.search import SUGGESTIONS, find_objects
 from swarmpy.dashboard.rendering import STATIC_DIR, Renderer
 from swarmpy.dashboard.state import ClusterState
@@ -30,6 +32,9 @@ MAX_ACTION_BYTES: Final = 512 * 1024
 MAX_SOCKETS_PER_SESSION: Final = 64
 PING_INTERVAL_S: Final = 30.0
 SHUTDOWN_TIMEOUT_S: Final = 1.0
+MAX_FILE_NAME_LENGTH: Final = 100
+
+_UNSAFE_IN_FILE_NAME: Final = re.compile(r"[^A-Za-z0-9_.-]")
 
 
 @dataclass(eq=False)
@@ -39,6 +44,17 @@ class BrowserSession:
     state: ClusterState
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     open_sockets: int = 0
+
+    @contextmanager
+    def streaming(self) -> Iterator[None]:
+        """Count a WebSocket or a download against the session's limit."""
+        if self.open_sockets >= MAX_SOCKETS_PER_SESSION:
+            raise web.HTTPTooManyRequests(text="too many tabs are open: close some")
+        self.open_sockets += 1
+        try:
+            yield
+        finally:
+            self.open_sockets -= 1
 
 
 def html_response(text: str, status: int = HTTPStatus.OK) -> web.Response:
@@ -98,6 +114,7 @@ class PageHandlers:
         app.router.add_get("/terminal/{task}/socket", self._terminal)
         app.router.add_get("/suggestions", self._suggestions)
         app.router.add_post("/actions/{action}/{id}", self._action)
+        app.router.add_post("/logs/download", self._download_logs)
         app.router.add_get("/{path:.*}", self._page)
 
     async def _page(self, request: web.Request) -> web.Response:
@@ -128,6 +145,26 @@ class PageHandlers:
             return web.json_response({"panel": self._renderer.template(result.template, **result.values)})
         return web.json_response({"message": result[0], "warnings": result[1:]})
 
+    async def _download_logs(self, request: web.Request) -> web.StreamResponse:
+        session, logs = self._session_of(request), LogRequest.from_parameters(await read_form(request))
+        name = _UNSAFE_IN_FILE_NAME.sub("_", logs.ref or logs.stack)[:MAX_FILE_NAME_LENGTH]
+        response = web.StreamResponse(headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{name}.log"'})
+        response.content_type = "text/plain"
+
+        async def send() -> None:
+            async with aclosing(log_file(session.state, logs)) as chunks:
+                async for chunk in chunks:
+                    await response.write(chunk)
+
+        async def interrupt() -> None:
+            await session.ended.wait()
+            await response.write(b"swarmpy: this file is incomplete: the session has ended\n")
+
+        with session.streaming(), suppress(ConnectionError):  # the user may cancel the download
+            await response.prepare(request)
+            await race(send(), interrupt())
+        return response
+
     async def _live(self, request: web.Request) -> web.WebSocketResponse:
         return await self._websocket(request, lambda opened, state: LivePage(opened, state, self._renderer).serve())
 
@@ -144,17 +181,14 @@ class PageHandlers:
         self, request: web.Request, serve: Callable[[web.WebSocketResponse, ClusterState], Coroutine[Any, Any, None]]
     ) -> web.WebSocketResponse:
         session = self._session_of(request)
-        if session.open_sockets >= MAX_SOCKETS_PER_SESSION:
-            raise web.HTTPTooManyRequests(text="too many tabs are open: close some")
         websocket = web.WebSocketResponse(heartbeat=PING_INTERVAL_S, max_msg_size=MAX_REQUEST_BYTES, compress=False)
-        session.open_sockets += 1
-        try:
+        with session.streaming():
             await websocket.prepare(request)
             self._sockets.add(websocket)
-            await race(serve(websocket, session.state), session.ended.wait())
-        finally:
-            session.open_sockets -= 1
-            self._sockets.discard(websocket)
+            try:
+                await race(serve(websocket, session.state), session.ended.wait())
+            finally:
+                self._sockets.discard(websocket)
         return websocket
 
     async def _close_sockets(self, app: web.Application) -> None:

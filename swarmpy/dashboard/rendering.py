@@ -55,7 +55,7 @@ class Renderer:
         for template in FIRST_TEMPLATES:
             self._templates.get_template(template)
 
-    def template(self, name: str, **values: Any) -> str:
+    def template(self, name: str, /, **values: Any) -> str:
         return self._templates.get_template(name).render(values)
 
     def fragment(self, state: ClusterState, url: URL) -> tuple[Page, str]:

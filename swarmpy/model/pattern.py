@@ -20,11 +20,12 @@ _LITERAL: Final = re.compile(r"[\w/=:-]*")
 class Pattern:
     """A compiled regular expression."""
 
-    _search: Callable[[str], object]
+    span_in: Callable[[str], tuple[int, int] | None]
+    """Returns the start and the end of the first match in a text."""
 
     def is_in(self, text: str) -> bool:
         """Return whether any part of `text` matches."""
-        return bool(self._search(text))
+        return self.span_in(text) is not None
 
 
 @lru_cache(128)
@@ -37,7 +38,7 @@ def parse_pattern(text: str) -> Pattern:
     if len(text) > MAX_CHARACTERS:
         raise ValueError(f"has {len(text)} characters: the maximum is {MAX_CHARACTERS}")
     if _LITERAL.fullmatch(text):  # most filters are plain names, and commands start faster without RE2
-        return Pattern(lambda subject: text in subject)
+        return Pattern(lambda subject: (start, start + len(text)) if (start := subject.find(text)) >= 0 else None)
     import re2
 
     options = re2.Options()
@@ -46,4 +47,9 @@ def parse_pattern(text: str) -> Pattern:
         compiled = re2.compile(text, options)
     except re2.error as error:
         raise ValueError(f"is not a regular expression: {error.args[0].decode(errors='replace')}") from error
-    return Pattern(lambda subject: compiled.search(subject.encode(errors="replace").decode()))
+
+    def span_in(subject: str) -> tuple[int, int] | None:
+        found = compiled.search(subject.encode(errors="replace").decode())
+        return found.span() if found else None
+
+    return Pattern(span_in)

@@ -167,19 +167,41 @@ async def test_updates_keep_focus_selection_and_dialogs(site, page):
     await expect(page.get_by_label("Replicas")).to_be_focused()
 
 
-async def test_logs_follow_and_search(site, page, tmp_path):
+async def test_logs_follow_search_and_outlive_their_service(site, page, tmp_path):
     log = tmp_path / "log"
-    log.write_text("apple\nbanana\n")
+    log.write_text("\x1b[31mapple\x1b[0m\nbanana\n")
     service = await site.client.services.create(shell_service("logger", 'exec tail -f "$0"', str(log)))
     await site.client.converge(service.service)
     await page.goto(f"{site.url}/services/logger?tab=logs")
     lines = page.locator("#log > div > :last-child")
     await expect(lines).to_have_text(["apple", "banana"])
+    await expect(page.locator("#log .fg-1")).to_have_text("apple")
     await page.get_by_label("Search the logs").fill("APP")
     await expect(lines).to_have_text(["apple"])
     with log.open("a") as file:
         file.write("cherry\npineapple\n")
     await expect(lines).to_have_text(["apple", "pineapple"])
+
+    await site.client.services.remove("logger")
+    await page.goto(f"{site.url}/logs?service=logger&q=an")
+    await expect(lines).to_have_text(["banana"])
+    async with page.expect_download() as download:
+        await page.get_by_role("button", name="Download").click()
+    assert (await (await download.value).path()).read_text().endswith(" | banana\n")
+
+
+async def test_edit_environment_with_a_preview(site, page):
+    await site.client.services.create(shell_service("edited", "exec sleep 600", replicas=0))
+    await page.goto(f"{site.url}/services/edited?tab=environment&values=shown")
+    await page.get_by_role("button", name="Edit").click()
+    await page.get_by_label("Variables").fill("MODE=slow")
+    await page.get_by_role("button", name="Preview").click()
+    await expect(page.locator(".diff ins")).to_have_text("slow")
+    await page.get_by_label("Variables").fill(f"MODE={MARKUP[1:]}")
+    await page.get_by_role("button", name="Preview").click()
+    await page.get_by_role("button", name="Apply").click()
+    await expect(page.locator("#environment dd")).to_have_text(MARKUP[1:])
+    await site.client.services.remove("edited")
 
 
 @pytest.mark.needs("xterm.js")

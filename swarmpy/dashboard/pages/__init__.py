@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from swarmpy.dashboard.pages import access, events, nodes, overview, resources, search, services
+from swarmpy.dashboard.pages import access, events, logs, nodes, overview, resources, search, services
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError
 
 _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
@@ -16,6 +16,7 @@ _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
     "jobs": services.job_list,
     "nodes": nodes.node_list,
     "events": events.event_list,
+    "logs": logs.log_page,
     "routes": resources.route_list,
     "networks": resources.network_list,
     "volumes": resources.volume_list,
@@ -81,6 +82,8 @@ def navigation(view: PageContext) -> dict[str, list[NavigationItem]]:
             NavigationItem("secrets", "Secrets", len(mirror.secrets)),
         ],
     }
+    if view.may_anywhere("log-reader"):
+        groups["Workloads"].append(NavigationItem("logs", "Logs"))
     if view.may("admin"):
         groups["Access"] = [
             NavigationItem("users", "Users"),

@@ -81,6 +81,10 @@ class PageContext:
         """Return whether the user has a role on a stack, and should be offered the controls that need it."""
         return is_granted(self._state.identity.grants, Role(role), stack)
 
+    def may_anywhere(self, role: str) -> bool:
+        """Return whether the user has a role on some stack."""
+        return any(grant.role.includes(Role(role)) for grant in self._state.identity.grants)
+
     def parameter(self, name: str) -> str:
         return self.url.query.get(name, "")
 

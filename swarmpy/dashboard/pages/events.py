@@ -54,6 +54,8 @@ _ACTIONS: Final = {
     "hook: running": (BadgeColor.BUSY, "started its before-update command"),
     "hook: succeeded": (BadgeColor.GOOD, "completed its before-update command"),
     "hook: failed": (BadgeColor.BAD, "failed its before-update command"),
+    "alert: firing": (BadgeColor.BAD, "raised an alert"),
+    "alert: resolved": (BadgeColor.GOOD, "resolved an alert"),
     "autoscale": (BadgeColor.BUSY, "was scaled automatically"),
     "run: complete": (BadgeColor.GOOD, "completed a run"),
     "run: failed": (BadgeColor.BAD, "failed a run"),

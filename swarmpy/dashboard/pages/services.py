@@ -10,9 +10,10 @@ from swarmpy.client import Client
 from swarmpy.client.release_reports import release_lines
 from swarmpy.dashboard.charts import usage_charts
 from swarmpy.dashboard.links import port_urls, route_url
-from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, by_name, find, sort_key
+from swarmpy.dashboard.pages.logs import MAX_TASK_CHOICES, log_page
 from swarmpy.dashboard.pages.resources import route_listing
+from swarmpy.dashboard.pages.timeline import service_versions, timeline_values
 from swarmpy.dashboard.service_forms import SETTINGS, environment_text
 from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import Badge, service_badge, stack_badge, update_badge, update_controls
@@ -25,9 +26,18 @@ from swarmpy.model.stats import Usage
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import TaskCounts
 
-TABS: Final = ("tasks", "metrics", "logs", "terminal", "environment", "configuration", "placement", "history")
-TAB_ROLES: Final = {"logs": "operator", "terminal": "deployer"}
-MAX_TASK_CHOICES: Final = 200
+TABS: Final = (
+    "tasks",
+    "timeline",
+    "logs",
+    "metrics",
+    "terminal",
+    "environment",
+    "configuration",
+    "placement",
+    "history",
+)
+TAB_ROLES: Final = {"logs": "log-reader", "terminal": "deployer"}
 
 
 class ServiceRow(NamedTuple):
@@ -124,6 +134,8 @@ def service_detail(view: PageContext, ref: str) -> Page:
     all_tabs = ("runs", *TABS) if is_job else TABS
     tabs = [tab for tab in all_tabs if view.may(TAB_ROLES.get(tab, "viewer"), service.stack)]
     tab = view.parameter("tab") if view.parameter("tab") in tabs else all_tabs[0]
+    if tab == "logs":
+        return log_page(view, service)
     tasks = sorted(
         mirror.tasks_of(service.id),
         key=lambda t: (-t.iteration, t.place, is_retired(service, t), -t.created_at, -t.version),
@@ -150,8 +162,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         "selected": selected,
         **_tab_values(view, service, tab, tasks),
     }
-    logs = LogRequest(service.id, selected.id if selected else "", view.text) if tab == "logs" else None
-    return Page("service.html", service.name, values, logs=logs)
+    return Page("service.html", service.name, values)
 
 
 def _addresses(view: PageContext, service: Service) -> dict[str, str]:
@@ -177,8 +188,8 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
         case "metrics":
             history = view.query(("history", service.id), lambda client: client.stats.history(service=service.id))
             return {"history": history, "charts": usage_charts(history.value or ())}
-        case "logs":
-            return {"choices": [task for task in tasks if task.node_id][:MAX_TASK_CHOICES]}
+        case "timeline":
+            return timeline_values(view, service)
         case "terminal":
             running = [task for task in tasks if task.is_wanted and task.state is TaskState.RUNNING]
             return {"choices": running[:MAX_TASK_CHOICES]}
@@ -193,9 +204,7 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
             ordered = sorted(verdicts.value or (), key=lambda one: (not one.is_next, bool(one.obstacles)))
             return {"verdicts": verdicts, "shown": view.paginate(ordered)}
         case "history":
-            versions = view.query(
-                ("versions", service.id), lambda client: client.services.history(service.id), follows_store=True
-            )
+            versions = service_versions(view, service)
             compared = next((one for one in versions.value or () if str(one.number) == view.parameter("version")), None)
             differences = spec_changes(compared.spec, service.spec) if compared else []
             return {"versions": versions, "compared": compared, "differences": differences}

@@ -7,6 +7,7 @@ import { socketUrl, withKey } from "./session.js";
 const RECONNECT_MS = 1000;
 const SILENCE_MS = 10000; // the server sends a message every two seconds
 const TYPING_MS = 120;
+const LOG_TYPING_MS = 400; // each search makes all nodes read their logs
 const TOAST_MS = 5000;
 const WARNING_MS = 15000;
 
@@ -51,7 +52,7 @@ function connect() {
     const message = JSON.parse(data);
     setOffline(false);
     expectMessage(SILENCE_MS);
-    if (message.lines) showLogs(message);
+    if (message.logs) showLogs(message.logs);
     if (message.html) {
       patch(document.getElementById("app"), message.html);
       document.title = `${message.title} · swarmpy`;
@@ -74,24 +75,33 @@ connect();
 
 // Filters and search
 
-function debounce(action) {
+function debounce(action, delay = TYPING_MS) {
   let timer;
   return (...values) => {
     clearTimeout(timer);
-    timer = setTimeout(action, TYPING_MS, ...values);
+    timer = setTimeout(action, delay, ...values);
   };
 }
+
+function parameterValue({ type, value, checked }) {
+  if (type === "checkbox") return checked ? "1" : "";
+  return type === "datetime-local" && value ? String(new Date(value) / 1000) : value;
+}
+
+const changedFilters = new Set();
 
 const applyFilters = debounce(() => {
   const url = new URL(location);
   url.searchParams.delete("page");
-  for (const { dataset, value } of document.querySelectorAll("[data-parameter]")) {
-    if (value) url.searchParams.set(dataset.parameter, value);
-    else url.searchParams.delete(dataset.parameter);
+  for (const input of changedFilters) {
+    const value = parameterValue(input);
+    if (value) url.searchParams.set(input.dataset.parameter, value);
+    else url.searchParams.delete(input.dataset.parameter);
   }
+  changedFilters.clear();
   history.replaceState(null, "", url);
   subscribe();
-});
+}, document.getElementById("log") ? LOG_TYPING_MS : TYPING_MS);
 
 const searchBox = document.querySelector("#search input");
 const suggestions = document.getElementById("suggestions");
@@ -105,9 +115,14 @@ const suggest = debounce(async () => {
 });
 
 document.addEventListener("input", ({ target }) => {
-  if (target === searchBox) suggest();
-  else if (target.dataset.parameter) applyFilters();
-  else if (target.closest("dialog")) showForm(target.form);
+  if (target === searchBox) {
+    suggest();
+  } else if (target.dataset.parameter) {
+    changedFilters.add(target);
+    applyFilters();
+  } else if (target.closest("dialog")) {
+    showForm(target.form);
+  }
 });
 
 document.addEventListener("keydown", (event) => {
@@ -181,6 +196,7 @@ async function post(form) {
 
 document.addEventListener("submit", async (event) => {
   const dialog = event.target.closest("dialog");
+  if ("keyed" in event.target.dataset) event.target.action = withKey(new URL(event.target.action).pathname);
   if (!dialog) return;
   event.preventDefault();
   const button = dialog.querySelector("[type=submit]");

@@ -1,21 +1,71 @@
-// The log viewer. Lines are inserted as text, in time order.
+// The log viewer. Lines are inserted as text, in time order. Times are those of the browser's time zone.
 
 const MAX_LINES = 5000;
+const MAX_NOTICES = 5;
 const COLORS = 6;
-const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
+const clock = new Intl.DateTimeFormat(undefined, {
+  month: "short",
+  day: "2-digit",
+  hour: "2-digit",
+  minute: "2-digit",
+  second: "2-digit",
+  hourCycle: "h23",
+});
 const times = new WeakMap();
+const notices = new Set();
 let pending = [];
 
-export function showLogs({ lines, clear, notice }) {
+function parameter(name) {
+  return new URLSearchParams(location.search).get(name);
+}
+
+/** Show a message of the server's log stream. `complete` comes after the last stored line. */
+export function showLogs({ lines = [], notices: added = [], clear, complete, older, failed }) {
   const log = document.getElementById("log");
   if (!log) return;
-  if (clear) {
-    log.replaceChildren();
-    pending = [];
-  }
-  if (clear || notice) document.getElementById("log-notice").textContent = notice;
+  if (clear) reset(log);
+  for (const notice of added) notices.add(notice);
+  if (clear || added.length) showNotices();
   pending = pending.concat(lines).slice(-MAX_LINES);
-  requestAnimationFrame(draw);
+  if (failed) log.dataset.empty = "";
+  if (complete) showStoredLines(log, older);
+  else requestAnimationFrame(draw);
+}
+
+function reset(log) {
+  log.replaceChildren();
+  log.dataset.empty = "Searching…";
+  document.getElementById("log-older").hidden = true;
+  document.getElementById("follow").checked = true;
+  notices.clear();
+  pending = [];
+}
+
+function showNotices() {
+  const shown = [...notices].slice(-MAX_NOTICES);
+  if (notices.size > MAX_NOTICES) shown.push(`and ${notices.size - MAX_NOTICES} earlier warnings`);
+  document.getElementById("log-notices").replaceChildren(...shown.map((text) => element("p", "log-notice", text)));
+}
+
+function showStoredLines(log, hasOlder) {
+  draw();
+  log.dataset.empty = parameter("until") ? "No lines match in this time range." : "No lines yet. New ones appear as they are written.";
+  if (hasOlder) {
+    const url = new URL(location);
+    url.searchParams.set("until", times.get(log.firstChild));
+    Object.assign(document.getElementById("log-older"), { href: url, hidden: false });
+    if (document.getElementById("follow").checked) log.scrollTop = log.scrollHeight;
+  }
+  markMoment(log, Number(parameter("at")));
+}
+
+/** Draw a line at the moment that a timeline's entry links to, and scroll to it. */
+function markMoment(log, at) {
+  const row = at && [...log.children].findLast((one) => times.get(one) <= at);
+  const marked = row || (at && log.firstChild);
+  if (!marked) return;
+  marked.classList.add(row ? "before-moment" : "after-moment");
+  log.scrollTop = marked.offsetTop - log.clientHeight / 2;
 }
 
 function draw() {
@@ -24,11 +74,10 @@ function draw() {
   if (!log || !pending.length) return;
   // While the user reads, old lines are not dropped to make room; the new ones wait.
   if (!follow.checked && log.childElementCount >= MAX_LINES) return;
-  const search = (new URLSearchParams(location.search).get("q") ?? "").trim().toLowerCase();
   let before = log.lastElementChild;
   for (const line of pending.sort((a, b) => a.at - b.at).reverse()) {
     while (before && times.get(before) > line.at) before = before.previousElementSibling;
-    log.insertBefore(lineElement(line, search), before ? before.nextSibling : log.firstChild);
+    log.insertBefore(lineElement(line), before ? before.nextSibling : log.firstChild);
   }
   pending = [];
   if (!follow.checked) return;
@@ -43,21 +92,13 @@ function element(tag, className, ...children) {
   return created;
 }
 
-function lineElement(line, search) {
-  const start = search ? line.text.toLowerCase().indexOf(search) : -1;
-  const end = start + search.length;
-  const parts =
-    start < 0
-      ? [line.text]
-      : [line.text.slice(0, start), element("mark", "", line.text.slice(start, end)), line.text.slice(end)];
-  const color = [...line.task].reduce((sum, letter) => sum + letter.codePointAt(0), 0) % COLORS;
-  const row = element(
-    "div",
-    line.stderr ? "stderr" : "",
-    element("time", "", clock.format(line.at * 1000)),
-    element("span", `source color-${color}`, line.task),
-    element("span", "", ...parts),
-  );
+function lineElement(line) {
+  const color = [...line.source].reduce((sum, letter) => sum + letter.codePointAt(0), 0) % COLORS;
+  const source = element("span", `source color-${color}`, line.source);
+  source.title = line.origin;
+  const spans = line.spans.map(([text, classes]) => (classes ? element("span", classes, text) : text));
+  const time = element("time", "", clock.format(line.at * 1000));
+  const row = element("div", line.stderr ? "stderr" : "", time, source, element("span", "", ...spans));
   times.set(row, line.at);
   return row;
 }
@@ -79,3 +120,9 @@ document.addEventListener("change", ({ target }) => {
   const log = document.getElementById("log");
   log.scrollTop = log.scrollHeight;
 });
+
+// URLs have Unix times, so that they mean the same in every time zone.
+for (const input of document.querySelectorAll("#log-range input")) {
+  const at = new Date(Math.floor(Number(parameter(input.dataset.parameter))) * 1000);
+  if (at > 0) input.valueAsNumber = at - at.getTimezoneOffset() * 60000;
+}

@@ -8,10 +8,8 @@ from urllib.parse import quote
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.client import Change, Changes, Code, LogBatch, LogLine, SwarmError
+from swarmpy.client import Change, Changes, Code, SwarmError
 from swarmpy.dashboard.charts import CPU, draw_chart
-from swarmpy.dashboard.logs import MAX_LINE_BYTES, format_lines
-from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.pages.events import select_events
 from swarmpy.dashboard.pages.services import TABS
 from swarmpy.dashboard.spec_changes import spec_changes
@@ -137,6 +135,7 @@ async def test_markup_stays_text_and_secrets_stay_hidden():
         *(f"/services/{name}?tab={tab}" for tab in TABS),
         *(f"/stacks/{name}", "/jobs/s2", "/nodes/n1", "/configs/c1", "/volumes?node=n1", f"/services/gone{name}"),
         *("/services/s1?tab=terminal&task=t1", "/services/s1?tab=history&version=1"),
+        *("/logs", f"/logs?stack={name}&since={name}", f"/logs?service=gone{name}&task={name}&q={name}&{name}=1"),
         *(f"/search?q={name}", "/suggestions?q=injected"),
     ]
     async with dashboard(client_with_markup(), clock=FakeClock()) as (http, _, _):
@@ -195,31 +194,6 @@ async def test_socket_sends_changes_and_follows_the_url():
         assert "first" in await html_with("second")
         await socket.send_str("/services?q=sec")
         assert "first" not in await html_with('value="sec"')
-
-
-async def test_log_stream_restarts_only_for_another_search():
-    client, streams = FakeClient(named("web")), []
-
-    async def logs(ref, follow, tail):
-        streams.append(ref)
-        yield LogBatch((LogLine("t1", "n1", 1.0, b"apple"),))
-
-    client.logs = logs
-    async with dashboard(client) as (http, origin, _), http.ws_connect("/live", origin=origin) as socket:
-
-        async def receive(key):
-            while not (value := (await socket.receive_json()).get(key)):
-                pass
-            return value
-
-        await socket.send_str("/services/web?tab=logs")
-        assert [line["text"] for line in await receive("lines")] == ["apple"]
-        await socket.send_str("/services/web?tab=logs")
-        await receive("html")
-        await socket.send_str("/services/web?tab=logs&q=app")
-        await receive("clear")
-        await receive("lines")
-        assert len(streams) == 2
 
 
 @pytest.mark.parametrize(
@@ -320,13 +294,6 @@ def test_chart_leaves_a_gap_for_unknown_values():
     assert (chart.line, chart.latest, chart.maximum) == ("M0.0,50.0h0M600.0,100.0h0", "0%", "20%")
 
 
-def test_log_lines_are_searched_cleaned_and_truncated():
-    lines = [LogLine("t1", "n1", 1.0, data) for data in (b"\x1b[31mERROR\x1b[0m \xff", b"fine", b"error" * 9999)]
-    first, second = format_lines(ClusterMirror(), lines, "Error")
-    assert first["text"] == "ERROR \ufffd"
-    assert len(second["text"]) == MAX_LINE_BYTES + len(" …")
-
-
 def test_only_informative_update_events_are_shown():
     def node(availability):
         return NodeEvent("node", "update", "n1", attributes={"availability.new": availability})
@@ -334,6 +301,12 @@ def test_only_informative_update_events_are_shown():
     scaled = NodeEvent("service", "update", "s1", attributes={"replicas.old": "1", "replicas.new": "2"})
     events = [node("active"), node("drain"), node("drain"), NodeEvent("service", "update", "s1"), scaled]
     assert select_events(events).events == [scaled, node("drain")]
+
+
+def test_a_task_that_fails_at_once_was_never_ready():
+    times = (("ready", "t1", 0.0), ("fail", "t1", 1.0), ("ready", "t2", 2.0), ("fail", "t2", 70.0))
+    events = [NodeEvent("task", *one) for one in times]
+    assert select_events(events).events == events[:0:-1]
 
 
 def test_rollback_preview_hides_text_values():

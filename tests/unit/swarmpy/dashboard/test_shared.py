@@ -133,7 +133,7 @@ async def test_sessions_share_no_data_and_offer_only_their_controls(site):
         assert "blog_web" in await page(site, path, deployer)
         assert "blog_web" not in await page(site, path, viewer)
     viewed, own = await page(site, "/services/shop_web", viewer), await page(site, "/services/blog_web", deployer)
-    for control in ('data-open="scale"', "tab=logs", "tab=terminal"):
+    for control in ('data-open="scale"', "/logs?service=", "tab=terminal"):
         assert (control in viewed, control in own) == (False, True)
     for path in ("/users", "/tokens", "/audit"):
         assert await status(site.http.get(path, headers=deployer)) == 404

@@ -1,0 +1,102 @@
+"""Conversion of a log line with terminal escape sequences to spans of text with CSS classes. Pure."""
+
+from __future__ import annotations
+
+import colorsys
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Final, NamedTuple
+
+MAX_SPANS: Final = 64
+"""A line with more changes of style is shown without any, which bounds the page's elements."""
+
+_ESCAPE_SEQUENCE: Final = re.compile(
+    r"\x1b(?:\[([0-9;]{0,64})m|\[[0-?]{0,64}[ -/]{0,4}[@-~]|\][^\x07\x1b]{0,2048}(?:\x07|\x1b\\)|[ -/]?[0-~])"
+)
+"""Its group has the parameters of a style (SGR). Other sequences move the cursor or set a title, and are dropped."""
+_CONTROL_CHARACTERS: Final = dict.fromkeys(code for code in (*range(32), 127) if chr(code) != "\t")
+_ATTRIBUTES: Final = {1: "bold", 2: "dim", 3: "italic", 4: "underline"}
+_ENDED_ATTRIBUTES: Final = {22: {"bold", "dim"}, 23: {"italic"}, 24: {"underline"}}
+_COLORS_BY_HUE: Final = (1, 3, 2, 6, 4, 5)
+_BLACK: Final = 0
+_WHITE: Final = 7
+
+
+class Span(NamedTuple):
+    text: str
+    classes: str = ""
+
+
+@dataclass(frozen=True)
+class _Style:
+    """Colors are the terminal's eight basic ones. The page's policy forbids inline styles, so others are rounded."""
+
+    foreground: int | None = None
+    background: int | None = None
+    attributes: frozenset[str] = frozenset()
+
+    @property
+    def classes(self) -> str:
+        colors = {"fg": self.foreground, "bg": self.background}
+        return " ".join([*(f"{layer}-{n}" for layer, n in colors.items() if n is not None), *sorted(self.attributes)])
+
+
+def parse_spans(line: str) -> list[Span]:
+    """Return a line's text without control characters, split where its style changes. A style ends with its line."""
+    spans, style = [], _Style()
+    for number, part in enumerate(_ESCAPE_SEQUENCE.split(line)):  # text and parameters alternate
+        if number % 2 and part is not None:
+            style = _apply(style, (int(code or 0) for code in part.split(";")))
+        elif part and (text := part.translate(_CONTROL_CHARACTERS)):
+            spans.append(Span(text, style.classes))
+    return spans if len(spans) <= MAX_SPANS else [Span("".join(span.text for span in spans))]
+
+
+def mark(spans: list[Span], start: int, end: int) -> list[Span]:
+    """Return the spans with the class `found` on the characters from `start` to `end` of their joined text."""
+    marked, offset = [], 0
+    for text, classes in spans:
+        left, right = max(0, start - offset), max(0, end - offset)
+        parts = Span(text[:left], classes), Span(text[left:right], "found"), Span(text[right:], classes)
+        marked += [part for part in parts if part.text]
+        offset += len(text)
+    return marked
+
+
+def _apply(style: _Style, codes: Iterator[int]) -> _Style:
+    for code in codes:
+        group, digit = divmod(code, 10)
+        if code == 0:
+            style = _Style()
+        elif code in _ATTRIBUTES:
+            style = replace(style, attributes=style.attributes | {_ATTRIBUTES[code]})
+        elif code in _ENDED_ATTRIBUTES:
+            style = replace(style, attributes=style.attributes - _ENDED_ATTRIBUTES[code])
+        elif group in (3, 9, 4, 10):  # foreground and background, each normal and bright
+            color = _extended_color(codes) if digit == 8 else None if digit == 9 else digit
+            style = replace(style, foreground=color) if group in (3, 9) else replace(style, background=color)
+    return style
+
+
+def _extended_color(codes: Iterator[int]) -> int | None:
+    """Consume `5;INDEX` or `2;RED;GREEN;BLUE`, and return the nearest basic color."""
+    mode = next(codes, 0)
+    match mode, *islice(codes, 1 if mode == 5 else 3):
+        case 5, index if index < 16:
+            return index % 8
+        case 5, index if index < 232:  # a cube of 6 levels
+            return _nearest_color((index - 16) // 36 / 5, (index - 16) // 6 % 6 / 5, (index - 16) % 6 / 5)
+        case 5, index:  # 24 grays
+            return _BLACK if index < 244 else _WHITE
+        case 2, red, green, blue:
+            return _nearest_color(*(min(level, 255) / 255 for level in (red, green, blue)))
+    return None
+
+
+def _nearest_color(red: float, green: float, blue: float) -> int:
+    hue, saturation, brightness = colorsys.rgb_to_hsv(red, green, blue)
+    if saturation < 0.25:
+        return _BLACK if brightness < 0.5 else _WHITE
+    return _COLORS_BY_HUE[round(hue * 6) % 6]

@@ -1,0 +1,55 @@
+"""The full-screen log page. Its lines come over the WebSocket: see `swarmpy.dashboard.logs`."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Final
+
+from swarmpy.dashboard.formatting import logs_link
+from swarmpy.dashboard.logs import LogRequest
+from swarmpy.dashboard.pages.base import Page, PageContext, by_name, sort_key
+from swarmpy.model.service import Service
+
+MAX_TASK_CHOICES: Final = 200
+RANGES: Final = ("15m", "1h", "6h", "1d", "7d")
+_SEARCH_PARAMETERS: Final = ("q", "regex", "since", "until", "at")
+
+
+def log_page(view: PageContext, service: Service | None = None) -> Page:
+    """Show the logs that the URL names, or those of `service`. A name that is unknown here may have been removed."""
+    mirror, parameters = view.mirror, dict(view.url.query)
+    if service is not None:
+        parameters["service"] = service.name
+    ref = parameters.get("service", "")
+    service = next((one for one in mirror.services.values() if ref in (one.id, one.name)), None)
+    stack = service.stack if service else view.parameter("stack")
+    readable = [one for one in by_name(mirror.services.values()) if view.may("log-reader", one.stack)]
+    request = LogRequest.from_parameters(parameters)
+    if not (request.ref or request.stack):
+        stacks = sorted({one.stack for one in readable} - {""}, key=sort_key)
+        shown = view.paginate(readable)
+        return Page("log_sources.html", "Logs", {"stacks": stacks, "shown": shown})
+    tasks = [task for task in mirror.tasks_of(service.id) if task.node_id] if service else []
+    tasks.sort(key=lambda task: (task.state.is_stopped, task.place, -task.created_at))
+    name = service.name if service else ref or request.ref or stack
+    values = {
+        "section": "logs",
+        "name": name,
+        "service": service,
+        "stack": stack,
+        "stack_url": logs_link(stack=stack, **{key: view.parameter(key) for key in _SEARCH_PARAMETERS}),
+        "members": [one for one in readable if stack and one.stack == stack],
+        "tasks": tasks[:MAX_TASK_CHOICES],
+        "ranges": RANGES,
+        "parameters": parameters,
+        "command": _command(request),
+    }
+    return Page("logs.html", f"Logs of {name}", values, logs=request)
+
+
+def _command(request: LogRequest) -> str:
+    options = {"--since": request.since, "--until": request.until, "--grep": request.grep}
+    words = [word for flag, value in options.items() if value for word in (flag, value)]
+    follow = () if request.until else ("--follow",)
+    noun = "service" if request.ref else "stack"
+    return shlex.join(("swarmpy", noun, "logs", *follow, *words, request.ref or request.stack))

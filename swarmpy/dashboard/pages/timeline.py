@@ -1,0 +1,110 @@
+"""A service's timeline: its versions, crashes, scaling and alerts in one list, each with the logs of its moment."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from swarmpy.dashboard.formatting import logs_link
+from swarmpy.dashboard.pages.base import PageContext
+from swarmpy.dashboard.pages.events import CRASH_ACTIONS, EventRow, event_rows, recent_events
+from swarmpy.dashboard.queries import CachedQueryResult
+from swarmpy.dashboard.status import BadgeColor, version_badge
+from swarmpy.model.event import NodeEvent
+from swarmpy.model.history import HistoryEntry
+from swarmpy.model.issues import ClusterIssue, Severity
+from swarmpy.model.service import Service
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from swarmpy.parsing.images import without_digest
+
+LOGS_BEFORE_S: Final = 300
+LOGS_AFTER_S: Final = 60
+KINDS: Final = {"deploy": "Deploys", "crash": "Failures", "scale": "Scaling", "alert": "Alerts"}
+_DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis", "hook")
+
+
+class TimelineEntry(NamedTuple):
+    """`kind` is a key of `KINDS`, or empty. With a `task_id`, the entry's logs are only that task's."""
+
+    at: float
+    kind: str
+    tone: BadgeColor
+    title: str
+    details: str = ""
+    task_id: str = ""
+
+    def logs_url(self, service: str) -> str:
+        """Return the log page at this moment. A task's logs are short or end here, so they get no start."""
+        since = 0 if self.task_id else math.floor(self.at) - LOGS_BEFORE_S
+        until = math.ceil(self.at) + LOGS_AFTER_S
+        return logs_link(service=service, task=self.task_id, since=since, until=until, at=f"{self.at:.3f}")
+
+
+def service_versions(view: PageContext, service: Service) -> CachedQueryResult[tuple[HistoryEntry, ...]]:
+    return view.query(("versions", service.id), lambda client: client.services.history(service.id), follows_store=True)
+
+
+def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
+    """Merge the sources. Events are lost when a manager restarts, so what the store has is read from there too."""
+    history, versions = recent_events(view), service_versions(view, service)
+    all_events, gap = history.value or ([], None)
+    events = [one for one in all_events if one.attributes.get("service.id", one.id) == service.id]
+    entries = [
+        *map(_version_entry, versions.value or ()),
+        *filter(None, map(_event_entry, event_rows(view, events))),
+        *_stored_failures(view, view.mirror.tasks_of(service.id), events),
+        *_unreported_issues(view.issues_of(service.id), events),
+    ]
+    entries.sort(key=lambda entry: -entry.at)
+    shown = view.paginate([entry for entry in entries if view.parameter("kind") in ("", entry.kind)])
+    return {"shown": shown, "kinds": KINDS, "gap": gap, "sources": (history, versions)}
+
+
+def _version_entry(version: HistoryEntry) -> TimelineEntry:
+    title = f"Version {version.number} was deployed"
+    if version.restored_from:
+        title = f"Version {version.number} restored version {version.restored_from}"
+    badge = version_badge(version)
+    details = (
+        without_digest(version.spec.task.container.image),
+        f"commit {version.source.short}" if version.source else "",
+        version.user and f"by {version.user}",
+        badge.label.lower() + (f": {version.message}" if version.message else "") if badge.is_problem else "",
+    )
+    tone = badge.tone if badge.is_problem else BadgeColor.BUSY
+    return TimelineEntry(version.created_at, "deploy", tone, title, " · ".join(filter(None, details)))
+
+
+def _event_entry(row: EventRow) -> TimelineEntry | None:
+    """Return the entry for an event, unless it is routine or a version's entry says the same."""
+    event, topic = row.event, row.event.action.partition(":")[0]
+    if topic == "update" and "replicas.new" in event.attributes:
+        title = f"Scaled from {event.attributes.get('replicas.old', '?')} to {event.attributes['replicas.new']}"
+        return TimelineEntry(event.at, "scale", row.tone, title)
+    if topic in ("create", "update", "ready") or event.action == "rollout: updating":
+        return None
+    if event.kind == "task":
+        kind, task_id = "crash" if row.tone is BadgeColor.BAD else "", event.id if "node" in event.attributes else ""
+        return TimelineEntry(event.at, kind, row.tone, f"{row.name} {row.summary}", row.details, task_id)
+    kind = "deploy" if topic in _DEPLOY_ACTIONS else {"autoscale": "scale", "alert": "alert"}.get(topic, "")
+    kind = "crash" if event.action == "run: failed" else kind
+    return TimelineEntry(event.at, kind, row.tone, f"The {event.kind} {row.summary}", row.details)
+
+
+def _stored_failures(view: PageContext, tasks: Iterable[Task], events: Iterable[NodeEvent]) -> Iterator[TimelineEntry]:
+    reported = {event.id for event in events if event.action in CRASH_ACTIONS}
+    for task in tasks:
+        if task.state in (TaskState.FAILED, TaskState.REJECTED) and task.id not in reported:
+            title = f"{view.mirror.task_name(task)} failed"
+            yield TimelineEntry(task.status_at, "crash", BadgeColor.BAD, title, task.error, task.id)
+
+
+def _unreported_issues(issues: Iterable[ClusterIssue], events: Iterable[NodeEvent]) -> Iterator[TimelineEntry]:
+    """Yield the current issues for which no alert was sent, as in a cluster without receivers."""
+    sent = {event.attributes.get("condition"): event.action for event in sorted(events, key=lambda event: event.at)}
+    for issue in issues:
+        if issue.since and sent.get(issue.condition) != "alert: firing":
+            tone = BadgeColor.BAD if issue.severity == Severity.CRITICAL else BadgeColor.WARN
+            yield TimelineEntry(issue.since, "alert", tone, "An issue began", issue.summary)
