@@ -70,6 +70,7 @@ from swarmpy.worker.session.endpoints import KernelEndpointState
 from swarmpy.worker.standalone.record import ContainerRecordStore
 from swarmpy.worker.task.draining import no_connections
 from swarmpy.worker.task.journal import FileJournal
+from swarmpy.worker.task.oom_watcher import watch_oom_kills
 from swarmpy.worker.task.runner import TaskRunner
 from swarmpy.worker.taskhost.client import TaskExit, TaskHostClient
 from swarmpy.worker.taskhost.client import socket_path as task_host_socket
@@ -187,6 +188,9 @@ class TaskRuntime:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.timers.run())
                 group.create_task(self.runner.run())
+                group.create_task(
+                    watch_oom_kills(self._clock, lambda: self.runner.report_oom_kills(self.cgroups.oom_kills))
+                )
                 group.create_task(self.logs.run())
                 group.create_task(self.logs.archive.run())
                 if self.networks is not None:

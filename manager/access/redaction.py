@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import functools
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -14,12 +14,11 @@ from msgspec.structs import replace
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
 from swarmpy.model.history import HistoryEntry
+from swarmpy.model.masking import HIDDEN
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec_fields import Field, Sensitivity, defaults, fields_of, sensitivities
 
 S = TypeVar("S", bound=msgspec.Struct)
-
-HIDDEN: Final = "<hidden>"
 
 
 def redact(row: Any) -> Any:

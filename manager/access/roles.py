@@ -77,7 +77,9 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
             role, action = Role.DEPLOYER, f"deploy stack {stack}"
         else:
             role = Role.OPERATOR
-    elif table is tables.BACKUPS or (table is tables.VOLUME_CLAIMS and _is_acknowledgment(before, after)):
+    elif table in (tables.BACKUPS, tables.ALERT_MUTES) or (
+        table is tables.VOLUME_CLAIMS and _is_acknowledgment(before, after)
+    ):
         role = Role.OPERATOR
     elif table is tables.SERVICE_VERSIONS and after and not _has_known_credentials(view, change, changes):
         role, action = Role.DEPLOYER, f"change the registry credentials of service {after.name}"

@@ -7,6 +7,7 @@ from typing import Any
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.tables import Scope, Table
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.alerts import AlertMute
 from swarmpy.model.backup import BackupStatus
 from swarmpy.model.config import Config
 from swarmpy.model.history import DeployRecord
@@ -42,6 +43,8 @@ def owning_stack(view: StoreView, table: Table[Any], row: Any) -> str | None:
         return stack_of_service(view, row.service_id)
     if isinstance(row, DeployRecord | SwarmImage):
         return row.stack
+    if isinstance(row, AlertMute):
+        return row.owning_stack
     if isinstance(row, BackupStatus):
         return row.stack if row.volume else None
     owner: Service | Config | Secret | None = None

@@ -99,6 +99,8 @@ class FilteredView:
             return self._role_on_service(row.service_id)
         if table is tables.SWARM_IMAGES or (table is tables.BACKUPS and row.volume):
             return self._caller.role_on(row.stack)
+        if table is tables.ALERT_MUTES:  # one of a node or the cluster can affect any stack
+            return Role.VIEWER if row.owning_stack is None else self._caller.role_on(row.stack)
         return Role.VIEWER if isinstance(row, Token) and self._caller.owns(row) else None
 
     def _role_on_service(self, service_id: str) -> Role | None:

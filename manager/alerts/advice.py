@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from swarmpy.manager.alerts.replicas import StuckSlot
+from swarmpy.model.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
 from swarmpy.model.hook import hook_job_name
 from swarmpy.model.job import Run
 from swarmpy.model.members import member_names
@@ -21,6 +22,7 @@ from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.security.server_certificates import format_time
+from swarmpy.units import human_bytes
 
 MAX_QUOTE_LENGTH: Final = 400
 """The maximum length of a status text that a cause quotes, in characters."""
@@ -168,6 +170,45 @@ def for_pending_task(service: Service, task: Task) -> IssueAdvice:
     )
 
 
+def for_awaited_node(
+    service: Service, task: Task, found: IssueAdvice, node: Node, eligible: Sequence[Node]
+) -> IssueAdvice:
+    """Explain a pending task by the node that it waits for.
+
+    Args:
+        found: the advice from the scheduler's reasons, which count nodes but name none.
+        eligible: the nodes that meet its constraints, if all of them are away.
+    """
+    steps = [f"bring back node {node.name}"] if node.state is NodeState.DOWN else []
+    if node.spec.availability is not Availability.ACTIVE:
+        steps.append(f"run `swarmpy node update --availability active {_node_argument(node)}`")
+    fix = f"have an admin {' and '.join(steps)}"
+    state = "down" if node.state is NodeState.DOWN else f"set to {enum_name(node.spec.availability)}"
+    if node not in eligible:
+        return IssueAdvice(f"{found.cause}; it waits for node {node.name}, which is {state}", f"{fix}; or {found.fix}")
+    cause = f"the only node that can run it, {node.name}, is {state}"
+    if len(eligible) > 1:
+        cause = f"all {len(eligible)} nodes that can run it are down or not active; {node.name} is {state}"
+    return IssueAdvice(f"task {_task_name(service, task)} cannot be scheduled: {cause}", fix)
+
+
+def for_repeated_crashes(service: Service, times: Sequence[float], last: Task | None) -> IssueAdvice:
+    """Explain a pattern of crashes. `last` is the newest crashed task, unless the history limit has removed it."""
+    cause = f"its tasks crashed {_how_often(times)}"
+    if last is None:
+        return IssueAdvice(cause, f"read `swarmpy service logs {service.name}`")
+    latest, fix = _for_stopped_task(service, last)
+    return IssueAdvice(f"{cause}; most recently, {latest}", fix)
+
+
+def for_repeated_oom_kills(service: Service, times: Sequence[float]) -> IssueAdvice:
+    cause = f"the kernel killed a process of its tasks for lack of memory {_how_often(times)}"
+    if limit_bytes := service.spec.task.limits.memory_bytes:
+        return IssueAdvice(f"{cause}; the limit is {human_bytes(limit_bytes)}", _raise_memory_limit(service))
+    fix = f"reserve what it needs with `swarmpy service update --reserve-memory SIZE {service.name}`, or add memory"
+    return IssueAdvice(f"{cause}; it has no limit, so its node ran out", fix)
+
+
 def for_task_without_data(
     service: Service,
     task: Task,
@@ -276,7 +317,7 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
     name = service.name
     outcome = "exited with code 0" if task.state is TaskState.COMPLETE else f"failed: {task.error or task.message}"
     if task.status_reason == Reason.OUT_OF_MEMORY:
-        fix = f"raise the limit with `swarmpy service update --limit-memory SIZE {name}`, or reduce its memory use"
+        fix = _raise_memory_limit(service)
     elif task.status_reason == Reason.UNHEALTHY:
         fix = f"read `swarmpy service logs {name}`; if the program starts slowly, raise --health-start-period"
     elif task.status_reason in COMMAND_REASONS:
@@ -288,6 +329,15 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
     else:
         fix = f"read `swarmpy service logs {name}`, and correct the program or its settings"
     return IssueAdvice(f"task {_task_name(service, task)} {_quote(outcome)}", fix)
+
+
+def _raise_memory_limit(service: Service) -> str:
+    return f"raise the limit with `swarmpy service update --limit-memory SIZE {service.name}`, or reduce its memory use"
+
+
+def _how_often(times: Sequence[float]) -> str:
+    count = f"at least {len(times)}" if len(times) >= MAX_FAILURE_TIMES else len(times)
+    return f"{count} times in the last {PATTERN_WINDOW_S / 60:.0f} minutes"
 
 
 def _task_name(service: Service, task: Task) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -17,7 +17,7 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
 from swarmpy.manager.alerts.messages import WebhookMessage, alert_message
 from swarmpy.manager.alerts.policy import next_to_send
-from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
+from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookEndpoint, WebhookSender
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
@@ -153,7 +153,7 @@ class AlertSender:
             await self._clock.sleep(SLACK_INTERVAL_S)
 
     async def _send(self, message: WebhookMessage | None) -> None:
-        await self._sender.send(unseal_url(get_cluster(self._store.view()), self._receiver), message)
+        await self._sender.send(unseal_endpoint(get_cluster(self._store.view()), self._receiver), message)
         self.last_success_at, self.last_error = self._clock.now(), ""
 
     async def _record_sent(self, alert: Alert) -> None:
@@ -171,16 +171,30 @@ def seal_url(tx: Transaction, receiver_id: str, url: str, random_bytes: RandomBy
     return sealing.seal(ensure_data_key(tx, random_bytes), _purpose(receiver_id), url.encode(), random_bytes)
 
 
-def unseal_url(cluster: Cluster, receiver: AlertReceiver) -> str:
-    """Return a receiver's URL. Raises WebhookDeliveryError if it cannot be decrypted."""
-    url = sealing.unseal(cluster.data_key, _purpose(receiver.id), receiver.sealed_url)
-    if url is None:
+def seal_headers(tx: Transaction, receiver_id: str, headers: Mapping[str, str], random_bytes: RandomBytes) -> bytes:
+    """Encrypt the headers of one receiver. The result is empty if there are none."""
+    if not headers:
+        return b""
+    data = msgspec.json.encode(dict(headers))
+    return sealing.seal(ensure_data_key(tx, random_bytes), _headers_purpose(receiver_id), data, random_bytes)
+
+
+def unseal_endpoint(cluster: Cluster, receiver: AlertReceiver) -> WebhookEndpoint:
+    """Return a receiver's URL, headers and CA. Raises WebhookDeliveryError if they cannot be decrypted."""
+    key, sealed_headers = cluster.data_key, receiver.sealed_headers
+    url = sealing.unseal(key, _purpose(receiver.id), receiver.sealed_url)
+    headers = sealing.unseal(key, _headers_purpose(receiver.id), sealed_headers) if sealed_headers else b"{}"
+    if url is None or headers is None:
         raise WebhookDeliveryError("the stored URL cannot be decrypted; remove the receiver and add it again")
-    return url.decode()
+    return WebhookEndpoint(url.decode(), msgspec.json.decode(headers, type=dict[str, str]), receiver.ca_pem)
 
 
 def _purpose(receiver_id: str) -> str:
     return f"alert-receiver/{receiver_id}"
+
+
+def _headers_purpose(receiver_id: str) -> str:
+    return f"{_purpose(receiver_id)}/headers"
 
 
 def _mark_sent(sent: Alert, tx: Transaction) -> None:

@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
+
+from msgspec.structs import replace
 
 from swarmpy.manager.alerts import advice
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
+from swarmpy.manager.alerts.outages import (
+    find_awaited_node,
+    only_eligible_nodes,
+    services_on,
+    with_services,
+)
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.swarm_images import image_issues
+from swarmpy.manager.alerts.tokens import token_issues
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
 from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, UPGRADES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.failures import is_crash, recent_failures
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node, NodeSpec
@@ -49,10 +59,15 @@ class DetectedIssues:
 
     `undecided` has the keys of conditions that are neither an issue nor known to be over, such as the disk usage of a
     node that has not reported yet. An alert neither starts nor ends on them.
+
+    `outages` has the services that each down node affects, by node id. `awaited_nodes` has, by the key of a service's
+    issue, the node whose absence causes it.
     """
 
     issues: list[ClusterIssue] = field(default_factory=list)
     undecided: set[str] = field(default_factory=set)
+    outages: dict[str, list[Service]] = field(default_factory=dict)
+    awaited_nodes: dict[str, Node] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +79,7 @@ class _IssueDetails:
     summary: str
     advice: advice.IssueAdvice
     since: float = 0.0
+    awaited_node: Node | None = None
 
 
 _Checks = Iterator[_IssueDetails | Condition]
@@ -114,8 +130,9 @@ def find_issues(
         else:
             _record(findings, "service", service, _check_replicas(view, service, down, now))
             _record(findings, "service", service, _check_update(view, service, now))
-    findings.issues += backup_issues(view, now)
-    findings.issues += image_issues(view)
+    findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
+    findings.issues = [_with_stack(view, issue) for issue in findings.issues]
+    _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
 
@@ -138,6 +155,30 @@ def _record(findings: DetectedIssues, kind: str, row: Node | Service, results: _
             condition=result.condition.value,
         )
         findings.issues.append(issue)
+        if result.awaited_node is not None:
+            findings.awaited_nodes[issue.key] = result.awaited_node
+
+
+def _with_stack(view: StoreView, issue: ClusterIssue) -> ClusterIssue:
+    service = view.get(SERVICES, issue.object_id)
+    return issue if service is None else replace(issue, stack=service.stack)
+
+
+def _record_outages(findings: DetectedIssues, view: StoreView, down: Mapping[str, Node]) -> None:
+    """Name the affected services in the issue of each down node. It is as severe as the issues that it causes."""
+    caused: dict[str, list[ClusterIssue]] = {}
+    for issue in findings.issues:
+        if (awaited := findings.awaited_nodes.get(issue.key)) is not None:
+            caused.setdefault(awaited.id, []).append(issue)
+    for index, issue in enumerate(findings.issues):
+        if issue.condition != Condition.NODE_DOWN:
+            continue
+        effects = caused.get(issue.object_id, [])
+        waiting = filter(None, (view.get(SERVICES, one.object_id) for one in effects))
+        services = [*services_on(view, down[issue.object_id]), *waiting]
+        severity = Severity.CRITICAL if any(one.severity == Severity.CRITICAL for one in effects) else issue.severity
+        findings.outages[issue.object_id] = services
+        findings.issues[index] = with_services(replace(issue, severity=str(severity)), services)
 
 
 def _record_paused_upgrade(findings: DetectedIssues, view: StoreView, upgrade: Upgrade | None) -> None:
@@ -218,13 +259,44 @@ def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node],
         summary = f"has {count.ready} of {count.desired} replicas ready"
         if count.ready >= count.desired:
             summary = "has tasks that keep failing"
-        found = _mind_data(view, service, count.stuck.task, advice.for_slot(service, count.stuck, down), now)
-        yield _IssueDetails(Condition.REPLICAS_MISSING, severity, summary, found, count.stuck.since)
+        found, awaited = _explain_stuck(
+            view, service, count.stuck.task, advice.for_slot(service, count.stuck, down), now
+        )
+        yield _IssueDetails(Condition.REPLICAS_MISSING, severity, summary, found, count.stuck.since, awaited)
     elif count.ready < count.desired:
         yield Condition.REPLICAS_MISSING
+    if count.stuck is not None and count.stuck.crashed is not None:  # the issue above reports these failures
+        yield from (Condition.REPEATED_CRASHES, Condition.REPEATED_OOM_KILLS)
+    else:
+        yield from _check_failure_patterns(service, tasks, now)
     if warned := next((task for task in tasks if task.closed_ports and task.is_endpoint), None):
         summary = "does not listen on a published port"
         yield _IssueDetails(Condition.PORT_CLOSED, Severity.WARNING, summary, advice.for_closed_ports(service, warned))
+
+
+def _check_failure_patterns(service: Service, tasks: Collection[Task], now: float) -> _Checks:
+    """Report repeated failures. A pattern is over only when its window has no failure left."""
+    recent = recent_failures(tasks, now)
+    if recent.keeps_crashing:
+        found = advice.for_repeated_crashes(service, recent.crashes, last_failure(filter(is_crash, tasks)))
+        yield _IssueDetails(Condition.REPEATED_CRASHES, Severity.WARNING, "keeps crashing", found, recent.crashes[0])
+    elif recent.crashes:
+        yield Condition.REPEATED_CRASHES
+    if recent.keeps_running_out_of_memory:
+        summary, found = "keeps running out of memory", advice.for_repeated_oom_kills(service, recent.oom_kills)
+        yield _IssueDetails(Condition.REPEATED_OOM_KILLS, Severity.WARNING, summary, found, recent.oom_kills[0])
+    elif recent.oom_kills:
+        yield Condition.REPEATED_OOM_KILLS
+
+
+def _explain_stuck(
+    view: StoreView, service: Service, task: Task, found: advice.IssueAdvice, now: float
+) -> tuple[advice.IssueAdvice, Node | None]:
+    """Return the advice for a stuck task, which names the node that it waits for, and that node."""
+    awaited = find_awaited_node(view, service, task)
+    if awaited is not None and not task.node_id:
+        found = advice.for_awaited_node(service, task, found, awaited, only_eligible_nodes(view, service))
+    return _mind_data(view, service, task, found, now), awaited
 
 
 def _mind_data(
@@ -332,5 +404,6 @@ def _check_job(view: StoreView, service: Service, now: float) -> _Checks:
         )
     tasks = view.find(TASKS, "service_id", service.id)
     if blocked := next((task for task in tasks if task.pending_reason and not task.node_id and task.is_wanted), None):
-        found = _mind_data(view, service, blocked, advice.for_pending_task(service, blocked), now)
-        yield _IssueDetails(Condition.JOB_BLOCKED, Severity.WARNING, "cannot start a task", found, blocked.created_at)
+        found, awaited = _explain_stuck(view, service, blocked, advice.for_pending_task(service, blocked), now)
+        summary = "cannot start a task"
+        yield _IssueDetails(Condition.JOB_BLOCKED, Severity.WARNING, summary, found, blocked.created_at, awaited)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -13,10 +14,13 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
 from swarmpy.manager.alerts.policy import IssueTimers, issues_to_start
+from swarmpy.manager.alerts.routing import apply_mutes, issues_for
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
+from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.alerts import Alert, ReceiverKind
+from swarmpy.manager.store.view import cluster_level
+from swarmpy.model import features
+from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver, ReceiverKind
 from swarmpy.model.issues import ClusterIssue
 
 CHECK_INTERVAL_S: Final = 2.0
@@ -25,7 +29,7 @@ _log = structlog.get_logger()
 
 
 class AlertLoop:
-    """The control loop that starts and ends alerts. It is idle while there is no receiver, and can be run again.
+    """The control loop that starts and ends alerts. It is idle without receivers and mutes, and can be run again.
 
     Args:
         disk_usage, route_problems, silent_nodes, loop_failures: see `find_issues`.
@@ -57,12 +61,13 @@ class AlertLoop:
 
     async def run(self) -> None:
         # First, so that a failure of the code below is itself alerted after the restart.
-        await self._start_alerts(loop_issues(self._store.view(), self._loop_failures))
+        failing = self._with_mutes(DetectedIssues(loop_issues(self._store.view(), self._loop_failures)))
+        await self._start_alerts(failing.issues, failing)
         timers = IssueTimers()
         while True:
-            with self._store.watch(ALERT_RECEIVERS) as watch:
+            with self._store.watch(ALERT_RECEIVERS, ALERT_MUTES) as watch:
                 view = self._store.view()
-                if len(view.all(ALERT_RECEIVERS)) or len(view.all(ALERTS)):
+                if len(view.all(ALERT_RECEIVERS)) or len(view.all(ALERTS)) or len(view.all(ALERT_MUTES)):
                     await self._reconcile(timers)
                     await wait_with_timeout(self._clock, CHECK_INTERVAL_S, watch.wait())
                 else:
@@ -71,35 +76,46 @@ class AlertLoop:
 
     def _find_issues(self) -> DetectedIssues:
         view, now = self._store.view(), self._clock.now()
-        return find_issues(
-            view, self._disk_usage(), now, self._route_problems(), self._silent_nodes(), self._loop_failures
-        )
+        sources = (self._route_problems(), self._silent_nodes(), self._loop_failures)
+        return self._with_mutes(find_issues(view, self._disk_usage(), now, *sources))
+
+    def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
+        return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))
 
     async def _reconcile(self, timers: IssueTimers) -> None:
-        """Start and end alerts, and delete those of removed receivers."""
+        """Start and end alerts, and delete those of removed receivers, and expired mutes."""
         alerts, webhooks, now = self._store.view().all(ALERTS), self._webhooks(), self._clock.now()
         firing = {alert.issue.key for alert in alerts if alert.is_firing}
-        due, resolved = timers.observe(self._find_issues(), firing, self._clock.monotonic())
+        findings = self._find_issues()
+        due, resolved = timers.observe(findings, firing, self._clock.monotonic())
         orphaned = [alert for alert in alerts if alert.receiver_id not in webhooks]
         ended = [alert for alert in alerts if alert.is_firing and alert.issue.key in resolved]
-        await self._start_alerts(due)
+        expired = [mute for mute in self._store.view().all(ALERT_MUTES) if mute.expires_at <= now]
+        await self._start_alerts(due, findings)
         await self._store.update_each(ended, lambda tx, alert: _end(tx, alert, now))
         await self._store.update_each(orphaned, _delete)
+        await self._store.update_each(expired, _delete_mute)
 
-    async def _start_alerts(self, due: Sequence[ClusterIssue]) -> None:
-        started = [
-            Alert(id=new_id(self._random_bytes), receiver_id=receiver_id, issue=issue, started_at=self._clock.now())
-            for receiver_id in self._webhooks()
-            for issue in issues_to_start(due, self._store.view().find(ALERTS, "receiver_id", receiver_id))
-        ]
+    async def _start_alerts(self, due: Sequence[ClusterIssue], findings: DetectedIssues) -> None:
+        started, now = [], self._clock.now()
+        for receiver in self._webhooks().values():
+            alerts = self._store.view().find(ALERTS, "receiver_id", receiver.id)
+            started += [
+                Alert(id=new_id(self._random_bytes), receiver_id=receiver.id, issue=issue, started_at=now)
+                for issue in issues_to_start(issues_for(receiver, due, findings, alerts), alerts)
+            ]
         await self._store.update_each(started, _start)
 
-    def _webhooks(self) -> set[str]:
-        return {one.id for one in self._store.view().all(ALERT_RECEIVERS) if one.kind is not ReceiverKind.HEARTBEAT}
+    def _webhooks(self) -> dict[str, AlertReceiver]:
+        receivers = self._store.view().all(ALERT_RECEIVERS)
+        return {one.id: one for one in receivers if one.kind is not ReceiverKind.HEARTBEAT}
 
 
 def _start(tx: Transaction, alert: Alert) -> None:
-    tx.create(ALERTS, msgspec.structs.replace(alert, start_revision=tx.revision))
+    issue = alert.issue
+    if cluster_level(tx) < features.RECEIVER_OPTIONS:
+        issue = msgspec.structs.replace(issue, stack="", services=())
+    tx.create(ALERTS, msgspec.structs.replace(alert, issue=issue, start_revision=tx.revision))
 
 
 def _end(tx: Transaction, alert: Alert, now: float) -> None:
@@ -110,3 +126,8 @@ def _end(tx: Transaction, alert: Alert, now: float) -> None:
 def _delete(tx: Transaction, alert: Alert) -> None:
     if tx.get(ALERTS, alert.id) is not None:
         tx.delete(ALERTS, alert.id)
+
+
+def _delete_mute(tx: Transaction, mute: AlertMute) -> None:
+    if tx.get(ALERT_MUTES, mute.id) == mute:  # otherwise it was removed or renewed
+        tx.delete(ALERT_MUTES, mute.id)

@@ -16,6 +16,8 @@ from swarmpy.model.issues import ClusterIssue, Severity
 
 _MENTION: Final = re.compile(r"(?<![A-Za-z0-9])@(?=\w)|@(?=everyone|here)")
 """The start of a mention in Mattermost or Discord, which accept Slack's format but act on plain text."""
+_MARKDOWN: Final = re.compile(r"\]\(|`|\*\*|__|~~|\|\||(?<!\S)[*_]\S")
+"""The start of a link, an image or formatting, which those services render even if told not to."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +55,7 @@ def _message(alert: Alert, status: str, kind: ReceiverKind, cluster: Cluster) ->
 
 def _json_document(message_id: str, alert: Alert, status: str, cluster: Cluster) -> dict[str, Any]:
     issue = msgspec.structs.asdict(alert.issue)
-    del issue["since"]
+    del issue["since"], issue["muted_until"]
     return {
         "id": message_id,
         "alert_id": alert.id,
@@ -70,12 +72,20 @@ def _slack_document(message_id: str, alert: Alert, status: str, cluster: Cluster
     issue = alert.issue
     lines = [f"[{(issue.severity if status == 'firing' else status).upper()}] {issue.summary}"]
     if status == "firing":
-        lines += [f"Cause: {issue.cause}", f"Fix: {issue.fix}"]
+        lines.append(f"Cause: {_without_markup(issue.cause)}")
+        if issue.services:
+            lines.append(f"Affects: {issue.services_text}")
+        lines.append(f"Fix: {issue.fix}")
     at = alert.ended_at if status == "resolved" else alert.started_at
     lines.append(f"cluster {cluster.spec.name}, {_timestamp(at)}, message {message_id}")
     # Slack reads <...> as a mention or link even with formatting off, and requires &, < and > to be escaped.
     text = html.escape(_MENTION.sub("@\N{ZERO WIDTH SPACE}", "\n".join(lines)), quote=False)
     return {"text": text, "mrkdwn": False, "parse": "none", "unfurl_links": False, "unfurl_media": False}
+
+
+def _without_markup(text: str) -> str:
+    """Return a line that may quote a task's output, as a code span if it would otherwise be read as Markdown."""
+    return "`" + text.replace("`", "'") + "`" if _MARKDOWN.search(text) else text
 
 
 def _timestamp(at: float) -> str:

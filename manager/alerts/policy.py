@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from swarmpy.manager.alerts.issues import STATS_GRACE_S, DetectedIssues
@@ -15,6 +15,8 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.DISK_USAGE: 0.0,
     Condition.STATS_MISSING: 300.0 - STATS_GRACE_S,
     Condition.REPLICAS_MISSING: 120.0,
+    Condition.REPEATED_CRASHES: 0.0,
+    Condition.REPEATED_OOM_KILLS: 0.0,
     Condition.UPDATE_FAILED: 0.0,
     Condition.UPDATE_WAITING: 0.0,
     Condition.MEMBER_AWAITED: 120.0,
@@ -33,6 +35,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_OVERDUE: 0.0,
     Condition.BACKUP_UNVERIFIED: 0.0,
     Condition.IMAGE_COPIES_MISSING: 600.0,  # longer than a copy or a reboot takes
+    Condition.TOKEN_EXPIRING: 0.0,
 }
 """The conditions that cause alerts, and how long each must last."""
 RESOLVE_AFTER_S: Final = 5.0
@@ -66,7 +69,7 @@ class IssueTimers:
         return due, {key for key, since_s in self._absent_since.items() if now_s - since_s >= RESOLVE_AFTER_S}
 
 
-def issues_to_start(due: Sequence[ClusterIssue], alerts: Collection[Alert]) -> list[ClusterIssue]:
+def issues_to_start(due: Iterable[ClusterIssue], alerts: Collection[Alert]) -> list[ClusterIssue]:
     """Return the due issues that a receiver with these alerts does not have yet, as far as its queue has capacity."""
     firing = {alert.issue.key for alert in alerts if alert.is_firing}
     capacity = max(0, MAX_QUEUED_MESSAGES - sum(alert.queued_messages for alert in alerts))

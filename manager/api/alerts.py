@@ -1,35 +1,51 @@
-"""The Alerts gRPC service: adds, lists, removes and tests the receivers of alerts."""
+"""The Alerts gRPC service: adds, lists, removes and tests the receivers of alerts, and manages mutes."""
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.api.v1 import alerts_pb2_grpc
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
+from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found, precondition
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.alerts.delivery import seal_url, unseal_url
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import visible
+from swarmpy.manager.alerts.delivery import seal_headers, seal_url, unseal_endpoint
 from swarmpy.manager.alerts.messages import sample_message
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
+from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.alerts import MAX_RECEIVERS, AlertReceiver, ReceiverKind, ReceiverStatus, check_receiver_url
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model import features
+from swarmpy.model.alerts import (
+    MAX_RECEIVERS,
+    AlertMute,
+    AlertReceiver,
+    MuteKind,
+    ReceiverKind,
+    ReceiverStatus,
+    check_receiver_url,
+    mute_id,
+)
+from swarmpy.model.validate.alerts import MAX_CA_BYTES, check_headers, check_mute, check_receiver_scope, parse_mute_kind
 from swarmpy.model.validate.names import check_config_or_secret_name
+from swarmpy.rpc.convert import to_proto
+from swarmpy.security.tls_client import client_context
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 
 class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
-    """Serves the API for alert receivers (webhooks).
+    """Serves the API for alert receivers (webhooks) and mutes.
 
     Args:
         last_outcome: returns the time of a receiver's last successful delivery, and its last error.
@@ -53,15 +69,31 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
             raise InvalidSpecError(problems)
         check_receiver_url(request.url)
         kind, receiver_id = ReceiverKind(request.kind), new_id(self._random_bytes)
+        check_receiver_scope(kind, request.stacks, request.severities)
+        check_headers(request.headers)
+        if request.ca_pem:
+            await _check_ca(request.url, request.ca_pem)
 
         def change(tx: Transaction) -> str:
+            if request.stacks or request.severities or request.headers or request.ca_pem:
+                require_feature_level(get_cluster(tx), "a receiver's options", features.RECEIVER_OPTIONS)
             if len(tx.all(ALERT_RECEIVERS)) >= MAX_RECEIVERS:
                 raise precondition(f"a cluster can have {MAX_RECEIVERS} alert receivers: remove one first")
             name = request.name or _unused_name(tx, kind)
             if tx.find(ALERT_RECEIVERS, "name", name):
                 raise SwarmError(Code.ALREADY_EXISTS, f"alert receiver {name} already exists: choose another name")
-            url = seal_url(tx, receiver_id, request.url, self._random_bytes)
-            row = AlertReceiver(id=receiver_id, name=name, kind=kind, sealed_url=url, created_at=self._clock.now())
+            row = AlertReceiver(
+                id=receiver_id,
+                name=name,
+                kind=kind,
+                sealed_url=seal_url(tx, receiver_id, request.url, self._random_bytes),
+                created_at=self._clock.now(),
+                stacks=tuple(sorted(set(request.stacks))),
+                severities=tuple(sorted(set(request.severities))),
+                header_names=tuple(sorted(request.headers)),
+                sealed_headers=seal_headers(tx, receiver_id, request.headers, self._random_bytes),
+                ca_pem=request.ca_pem,
+            )
             return tx.create(ALERT_RECEIVERS, row).name
 
         return pb.AddReceiverResponse(name=await self._store.update(change, request_id=checked_request_id(request)))
@@ -85,13 +117,52 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         if receiver.kind is not ReceiverKind.HEARTBEAT:
             message = sample_message(new_id(self._random_bytes), receiver.kind, cluster, self._clock.now())
         try:
-            await self._sender.send(unseal_url(cluster, receiver), message)
+            reply = await self._sender.send(unseal_endpoint(cluster, receiver), message)
         except WebhookDeliveryError as error:
+            detail = f"it replied: {error.body}" if error.body else "check its URL, and that every manager can reach it"
             raise precondition(
-                f"the test of alert receiver {receiver.name} failed: {error.reason}; check its URL, and that every "
-                "manager can reach it"
+                f"the test of alert receiver {receiver.name} failed: {error.reason}; {detail}"
             ) from error
-        return pb.TestReceiverResponse()
+        return pb.TestReceiverResponse(reply=reply)
+
+    async def Mute(self, request: pb.MuteRequest, context: Any) -> pb.MuteResponse:
+        kind, now = parse_mute_kind(request.kind, request.name), self._clock.now()
+        check_mute(request.duration_s, request.comment)
+
+        def change(tx: Transaction) -> AlertMute:
+            name, stack = _find_mute_target(tx, kind, request.name)
+            mute = AlertMute(
+                id=mute_id(kind, name),
+                kind=kind,
+                name=name,
+                stack=stack,
+                expires_at=now + request.duration_s,
+                comment=request.comment,
+                created_by=current_caller().user,
+                created_at=now,
+            )
+            if (earlier := tx.get(ALERT_MUTES, mute.id)) is None:
+                return tx.create(ALERT_MUTES, mute)
+            return tx.update(ALERT_MUTES, msgspec.structs.replace(mute, version=earlier.version))
+
+        stored = await self._store.update(change, request_id=checked_request_id(request))
+        return pb.MuteResponse(mute=cast(pb.AlertMute, to_proto(stored)))
+
+    async def Unmute(self, request: pb.UnmuteRequest, context: Any) -> pb.UnmuteResponse:
+        wanted = mute_id(parse_mute_kind(request.kind, request.name), request.name)
+
+        def change(tx: Transaction) -> None:
+            if visible(tx).get(ALERT_MUTES, wanted) is None:
+                raise not_found(f"{wanted.replace('/', ' ', 1)[:100]} is not muted: see `swarmpy alert mutes`")
+            tx.delete(ALERT_MUTES, wanted)
+
+        await self._store.update(change, request_id=checked_request_id(request))
+        return pb.UnmuteResponse()
+
+    async def ListMutes(self, request: pb.ListMutesRequest, context: Any) -> pb.ListMutesResponse:
+        mutes = sorted(self._store.view().all(ALERT_MUTES), key=lambda mute: mute.id)
+        now = self._clock.now()
+        return pb.ListMutesResponse(mutes=[cast(pb.AlertMute, to_proto(one)) for one in mutes if one.expires_at > now])
 
     def _status(self, receiver: AlertReceiver) -> ReceiverStatus:
         alerts = self._store.view().find(ALERTS, "receiver_id", receiver.id)
@@ -105,7 +176,38 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
             queued=sum(alert.queued_messages for alert in alerts),
             last_success_at=last_success_at,
             last_error=last_error,
+            stacks=receiver.stacks,
+            severities=receiver.severities,
+            header_names=receiver.header_names,
+            has_ca=bool(receiver.ca_pem),
         )
+
+
+async def _check_ca(url: str, ca_pem: str) -> None:
+    if not url.lower().startswith("https:"):
+        raise invalid("a CA has no effect on a plain HTTP URL: use https://, or leave out the CA")
+    if len(ca_pem) > MAX_CA_BYTES or "PRIVATE KEY-----" in ca_pem:
+        raise invalid(f"the CA must have only certificates, no private key, and at most {MAX_CA_BYTES} bytes")
+    try:
+        await asyncio.to_thread(client_context, ca_pem=ca_pem)
+    except (OSError, TypeError, ValueError) as error:  # TypeError: it is not ASCII
+        raise invalid("the CA is not valid: give one or more certificates in PEM format") from error
+
+
+def _find_mute_target(view: StoreView, kind: MuteKind, ref: str) -> tuple[str, str]:
+    """Return the name and the stack of what is to be muted. It must exist, so that a typo does not mute nothing."""
+    match kind:
+        case MuteKind.CLUSTER:
+            return "", ""
+        case MuteKind.NODE:
+            return find_named(view, NODES, ref, least=MIN_SPEC_ID_PREFIX).name, ""
+        case MuteKind.SERVICE:
+            service = find_named(view, SERVICES, ref, least=MIN_SPEC_ID_PREFIX)
+            return service.name, service.stack
+        case MuteKind.STACK:
+            if not any(service.stack == ref for service in visible(view).find(SERVICES, "stack", ref)):
+                raise not_found(f"stack {ref[:100]} not found: see `swarmpy stack ls`")
+            return ref, ref
 
 
 def _find(view: StoreView, ref: str) -> AlertReceiver:

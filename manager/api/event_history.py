@@ -18,11 +18,13 @@ from swarmpy.api.v1 import events_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.access.stacks import owning_stack
+from swarmpy.manager.access.stacks import owning_stack, stack_of_service
 from swarmpy.manager.api.event_buffer import EventBuffer
-from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.api.ready_events import ReadyEventFilter, without_false_ready
+from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import (
+    ALERTS,
     BACKUPS,
     CONFIGS,
     NETWORKS,
@@ -34,9 +36,10 @@ from swarmpy.manager.store.tables import (
     UPGRADES,
     VOLUME_TRANSFERS,
 )
-from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
 from swarmpy.model.access import Role
 from swarmpy.model.detailed_events import (
+    alert_events,
     backup_events,
     gap_event,
     node_events,
@@ -56,7 +59,7 @@ MAX_EVENTS: Final = 2048
 MAX_EVENTS_PER_SOURCE: Final = 128
 """The share of a buffer that one object may take. A service's tasks count as one object."""
 
-_DETAILED: Final = (BACKUPS, NODES, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS)
+_DETAILED: Final = (ALERTS, BACKUPS, NODES, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS)
 """The tables whose changes cause detailed events."""
 _RETRY_S: Final = 0.1
 _log = structlog.get_logger()
@@ -102,7 +105,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         if request.detailed:
             buffers += [self._transitions, self._task_problems, self._task_starts]
         merged = heapq.merge(*(buffer.select(_may_see) for buffer in buffers))
-        events = [one for _, one in merged if request.since <= one.at <= (request.until or one.at)]
+        recorded = without_false_ready([one for _, one in merged])
+        events = [one for one in recorded if request.since <= one.at <= (request.until or one.at)]
         if request.detailed:
             events = [*self._gaps(buffers, request.since), *events]
         return pb.ListEventsResponse(events=_to_proto(events), revision=self._store.revision)
@@ -111,16 +115,26 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         self, request: pb.FollowDetailedEventsRequest, context: Any
     ) -> AsyncIterator[pb.ListEventsResponse]:
         since, gaps = request.revision or self._store.revision, list[NodeEvent]()
+        ready = ReadyEventFilter()
         while True:
             try:
                 with self._store.watch(*_DETAILED, since=since) as watch:
                     yield pb.ListEventsResponse(events=_to_proto(gaps), revision=since)
                     while True:
-                        commit = await watch.next()
-                        if events := [one for change in commit.changes for one in self._visible_events(change)]:
-                            yield pb.ListEventsResponse(events=_to_proto(events), revision=commit.revision)
+                        events = []
+                        if (commit := await self._next_commit(watch, ready.next_due_at)) is not None:
+                            since = commit.revision
+                            events = [one for change in _distinct(commit) for one in self._visible_events(change)]
+                        if events := [*ready.release(self._clock.now()), *ready.add(events)]:
+                            yield pb.ListEventsResponse(events=_to_proto(events), revision=since)
             except CompactedError:
                 since, gaps = self._store.revision, [gap_event(self._clock.now(), "the event stream fell behind")]
+
+    async def _next_commit(self, watch: Watch, until: float | None) -> Commit | None:
+        """Return the next commit, or None if there is none by the Unix time `until`."""
+        if until is None:
+            return await watch.next()
+        return await next_or_deadline(watch, self._clock, self._clock.monotonic() + until - self._clock.now())
 
     async def _catch_up(self) -> None:
         while True:
@@ -147,7 +161,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
             self._watch = None
             return
         for commit in commits:
-            for change in commit.changes:
+            for change in _distinct(commit):
                 self._record(change)
 
     def _record(self, change: RowChange[Any]) -> None:
@@ -157,18 +171,23 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                 buffer.add(next(self._numbers), event.attributes["service.id"], event, self._stack_of(change))
             return
         before, after = change.before, change.after
-        if change.table not in (BACKUPS, UPGRADES, VOLUME_TRANSFERS) and (
+        if change.table not in (ALERTS, BACKUPS, UPGRADES, VOLUME_TRANSFERS) and (
             changed := object_event(after or before, before, self._time_of(change), removed=after is None)
         ):
             self._objects.add(next(self._numbers), change.id, changed, self._stack_of(change))
         for event in self._detailed_events(change):
-            self._transitions.add(next(self._numbers), change.id, event, self._stack_of(change))
+            self._transitions.add(
+                next(self._numbers), event.id if change.table is ALERTS else change.id, event, self._stack_of(change)
+            )
 
     def _stack_of(self, change: RowChange[Any]) -> str | None:
         """Return the changed object's stack, or None if all may see it. A task of an unknown service is in none."""
         if change.table in (NODES, UPGRADES):
             return None
-        return owning_stack(self._store.view(), change.table, change.after or change.before) or ""
+        row: Any = change.after or change.before
+        if change.table is ALERTS:
+            return stack_of_service(self._store.view(), row.issue.object_id) or ""
+        return owning_stack(self._store.view(), change.table, row) or ""
 
     def _visible_events(self, change: RowChange[Any]) -> Iterable[NodeEvent]:
         events = list(self._detailed_events(change))
@@ -180,6 +199,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
             return upgrade_events(before, after, self._time_of(change))
         if change.table is VOLUME_TRANSFERS and after is not None:
             return transfer_events(before, after, self._time_of(change))
+        if change.table is ALERTS and after is not None:
+            return alert_events(before, after)
         if before is None or after is None:
             return ()
         if change.table is BACKUPS:
@@ -201,6 +222,18 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         if after is not None and after.updated_at and (before is None or after.updated_at != before.updated_at):
             return float(after.updated_at)
         return self._clock.now()
+
+
+def _distinct(commit: Commit) -> Iterator[RowChange[Any]]:
+    """Yield a commit's changes, but only one of those that start or end the same alert for several receivers."""
+    seen = set()
+    for change in commit.changes:
+        if change.table is ALERTS and change.after is not None:
+            key = (change.after.issue.key, change.before and change.before.is_firing, change.after.is_firing)
+            if key in seen:
+                continue
+            seen.add(key)
+        yield change
 
 
 def _may_see(stack: str | None) -> bool:

@@ -50,6 +50,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSION
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features
+from swarmpy.model.failures import count_restarts
 from swarmpy.model.hook import HookState, hook_job_name, is_hook_job, owner_name
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
@@ -412,7 +413,11 @@ def service_status(view: StoreView, service: Service) -> pb.ServiceStatus:
     tasks = view.find(TASKS, "service_id", service.id)
     counts = count_tasks(service, tasks, lambda node_id: view.get(NODES, node_id), lambda: view.all(NODES))
     return pb.ServiceStatus(
-        desired=counts.desired, running=counts.running, ready=counts.ready, completed=counts.completed
+        desired=counts.desired,
+        running=counts.running,
+        ready=counts.ready,
+        completed=counts.completed,
+        restarts=count_restarts(tasks),
     )
 
 

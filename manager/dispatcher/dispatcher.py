@@ -70,7 +70,7 @@ class Dispatcher:
         self._clock = clock
         self._leader_addr = leader_addr
         self.managers = managers
-        self.statuses = TaskStatusWriter(store)
+        self.statuses = TaskStatusWriter(store, clock)
         self.endpoints = EndpointSet(store.view())
         self.watermark = AppliedRevisionTracker()
         self.templates = TaskTemplateCache()
@@ -87,7 +87,10 @@ class Dispatcher:
     async def run(self) -> None:
         """Watch the store until cancelled, then end all sessions."""
         # Discard anything queued in an earlier term; those sessions have ended.
-        self.statuses, self._rate_limiter = TaskStatusWriter(self._store), AssignmentRateLimiter(self._clock)
+        self.statuses, self._rate_limiter = (
+            TaskStatusWriter(self._store, self._clock),
+            AssignmentRateLimiter(self._clock),
+        )
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._watch_store())

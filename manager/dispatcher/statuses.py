@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 import msgspec
 import structlog
 
+from swarmpy.clock import Clock
+from swarmpy.manager.policy.quotes import QuoteMasker
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
+from swarmpy.model.failures import record_status
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
 
@@ -58,8 +61,8 @@ def should_apply(task: Task | None, node_id: str, status: TaskStatus) -> bool:
 class TaskStatusWriter:
     """Takes batches from all sessions and writes them, several transactions at once, none larger than the limit."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store, self._clock = store, clock
         self._queue: asyncio.Queue[TaskStatusBatch] = asyncio.Queue()  # bounded by the bytes in it
         self._queued_bytes = 0
         self._has_capacity = asyncio.Event()
@@ -91,19 +94,26 @@ class TaskStatusWriter:
         try:
             # Go through the store even if nothing seems to change: the matching state may still be uncommitted, and the
             # store then waits for it, so that the acknowledgement is never early.
-            await self._store.update_each([(b.node_id, report) for b in batches for report in b.reports], _write_status)
+            reports = [(batch.node_id, report) for batch in batches for report in batch.reports]
+            await self._store.update_each(reports, partial(_write_status, QuoteMasker(), self._clock.now()))
             for batch in batches:
                 batch.committed()
         finally:
             self._in_flight.release()
 
 
-def _write_status(tx: Transaction, item: tuple[str, TaskStatusReport]) -> None:
+def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[str, TaskStatusReport]) -> None:
     node_id, report = item
     task, status = tx.get(TASKS, report.task_id), report.status
+    if task is None:
+        return
+    status = quotes.mask_status(tx, task, status)
     if status.closed_ports and cluster_level(tx) < features.CLOSED_PORTS:
         status = msgspec.structs.replace(status, closed_ports=())
     if status.reason and cluster_level(tx) < features.REASONS:
         status = msgspec.structs.replace(status, reason="")
-    if task is not None and should_apply(task, node_id, status):
-        tx.update(TASKS, task.with_status(status))
+    has_history = (status.oom_kills or status.state is TaskState.FAILED) and cluster_level(tx) >= features.TASK_FAILURES
+    if status.oom_kills and not has_history:
+        status = msgspec.structs.replace(status, oom_kills=0)
+    if should_apply(task, node_id, status):
+        tx.update(TASKS, record_status(task, status, now) if has_history else task.with_status(status))

@@ -13,6 +13,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.hooks import jobs
+from swarmpy.manager.policy.quotes import QuoteMasker
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -78,9 +79,15 @@ class HookRunner:
             await self._store.update(partial(self._start, service_id))
         elif (run := self._ended_run(service)) is not None:
             if run.state is HookState.FAILED and run.task_id:
-                run = msgspec.structs.replace(run, last_lines=await self._read_last_lines(run.task_id))
+                run = msgspec.structs.replace(run, last_lines=await self._quote_output(run.task_id))
             await self._store.update(partial(_end, service_id, run))
             _log.info("hook_ended", service=service.name, version=run.spec_version, problem=run.message)
+
+    async def _quote_output(self, task_id: str) -> tuple[str, ...]:
+        lines = await self._read_last_lines(task_id)
+        view, quotes = self._store.view(), QuoteMasker()
+        task = view.get(TASKS, task_id)
+        return () if task is None else tuple(quotes.mask(view, task, line) for line in lines)
 
     def _start(self, service_id: str, tx: Transaction) -> None:
         service = tx.get(SERVICES, service_id)

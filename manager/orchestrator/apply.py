@@ -10,6 +10,7 @@ import msgspec
 
 from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPreparedTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.history import tasks_in_slot
+from swarmpy.manager.orchestrator.restart import exited_on_its_own
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, inherited_source, version_origin
@@ -20,6 +21,8 @@ from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import cluster_level
+from swarmpy.model import features
 from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
@@ -233,7 +236,24 @@ class _TaskCreator:
             state=self._states[number],
             status_at=self._now,
         )
-        self._tx.create(TASKS, task)
+        self._tx.create(TASKS, _with_history(self._tx, task) if action.after else task)
+
+
+def _with_history(tx: Transaction, task: Task) -> Task:
+    """Return a new task with the restart count and the failure times of its predecessor in the same version."""
+    earlier = (
+        one
+        for one in tx.find(TASKS, "place", task.place_key)
+        if (one.spec_version, one.iteration) == (task.spec_version, task.iteration)
+        and one.desired_state is not TaskState.REMOVE
+    )
+    last = max(earlier, key=lambda one: one.created_at, default=None)
+    if last is None or cluster_level(tx) < features.TASK_FAILURES:
+        return task
+    restarts = last.total_restarts + exited_on_its_own(last)
+    return msgspec.structs.replace(
+        task, total_restarts=restarts, crash_times=last.crash_times, oom_times=last.oom_times
+    )
 
 
 def _mark_stopped(task: Task, action: StopTask, now: float) -> Task:

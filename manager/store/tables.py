@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from swarmpy.model import features
 from swarmpy.model.access import Token, User
-from swarmpy.model.alerts import Alert, AlertReceiver
+from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.audit import AuditLogHead, AuditRecord
 from swarmpy.model.backup import BackupStatus
@@ -258,4 +258,7 @@ VOLUME_TRANSFERS: Final[Table[VolumeTransfer]] = Table(
 )
 SWARM_IMAGES: Final[Table[SwarmImage]] = Table(
     28, "swarm_images", "swarm image", SwarmImage, Scope.CUSTOM, features.SWARM_IMAGES, (_by("stack"),)
+)
+ALERT_MUTES: Final[Table[AlertMute]] = Table(
+    29, "alert_mutes", "alert mute", AlertMute, Scope.CUSTOM, features.ALERT_MUTES
 )

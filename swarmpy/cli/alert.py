@@ -1,10 +1,10 @@
-"""`swarmpy alert`: the cluster's current issues, and the webhooks that are notified of them."""
+"""`swarmpy alert`: the cluster's current issues, the webhooks that are notified of them, and mutes."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -13,9 +13,17 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
-from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, MAX_URL_LENGTH, ReceiverKind, ReceiverStatus
+from swarmpy.docker_json.timestamps import format_ago, format_timestamp
+from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, MAX_URL_LENGTH, AlertMute, MuteKind, ReceiverKind, ReceiverStatus
+from swarmpy.model.issues import ClusterIssue, Severity
+from swarmpy.model.validate.alerts import MAX_CA_BYTES, MAX_HEADER_LENGTH, MAX_HEADERS
 from swarmpy.parsing.data import read_data, read_data_file
+from swarmpy.units import human_duration, parse_lifetime_s
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+Command = TypeVar("Command", bound=Callable[..., Any])
 
 COLUMNS: Final = {
     "NAME": "Name",
@@ -25,6 +33,9 @@ COLUMNS: Final = {
     "LAST SUCCESS": "LastSuccess",
     "ERROR": "Error",
 }
+OPTION_COLUMNS: Final = {"STACKS": "Stacks", "SEVERITIES": "Severities", "HEADERS": "Headers"}
+"""Columns that are shown only if a receiver has a value for them."""
+MUTE_COLUMNS: Final = {"TYPE": "Type", "NAME": "Name", "ENDS": "Ends", "BY": "CreatedBy", "COMMENT": "Comment"}
 
 
 @click.group(cls=CommandGroup, synonyms={"create": "add"})
@@ -39,20 +50,54 @@ def alert() -> None:
 )
 @click.option("--heartbeat", metavar="URL|@FILE|-", help="Request this URL every minute while there is a quorum.")
 @click.option("--name", default="", metavar="NAME", help="Name the receiver (default: webhook, slack or heartbeat).")
+@click.option(
+    "--stack", "stacks", multiple=True, metavar="NAME", help="Send only this stack's alerts; shop-* is a prefix."
+)
+@click.option(
+    "--severity",
+    "severities",
+    multiple=True,
+    type=click.Choice([severity.value for severity in Severity]),
+    help="Send only alerts of this severity.",
+)
+@click.option(
+    "--header", "headers", multiple=True, metavar="'NAME: VALUE'|@FILE|-", help="Add a header to each request."
+)
+@click.option("--ca-file", metavar="FILE", help="Trust the CA certificates in this file instead of the system's.")
 @click.pass_obj
-def add(session: Session, webhook: str | None, format_: str | None, heartbeat: str | None, name: str) -> None:
+def add(
+    session: Session,
+    *,
+    webhook: str | None,
+    format_: str | None,
+    heartbeat: str | None,
+    name: str,
+    stacks: Sequence[str],
+    severities: Sequence[str],
+    headers: Sequence[str],
+    ca_file: str | None,
+) -> None:
     """Add a webhook or a heartbeat URL, and print its name.
 
-    The URL is stored like a secret. To keep it out of the shell's history, read it from a file with @FILE or from
-    standard input with -.
+    The URL and the headers are stored like secrets. To keep them out of the shell's history, read them from a file with
+    @FILE or from standard input with -. --stack, --severity and --header can be repeated.
     """
     if (webhook is None) == (heartbeat is None):
         raise usage_error("specify either --webhook or --heartbeat")
     if heartbeat is not None and format_:
         raise usage_error("--format applies only to --webhook")
     kind = ReceiverKind(format_ or "json") if heartbeat is None else ReceiverKind.HEARTBEAT
-    url = _read_url(session, webhook or heartbeat or "")
-    session.echo(session.run(lambda client: client.alerts.add(url, kind, name=name)))
+    if (webhook, heartbeat, *headers).count("-") > 1:
+        raise usage_error("only one option can read standard input: use @FILE for the others")
+    url = _read_secret(session, webhook or heartbeat or "", 2 * MAX_URL_LENGTH)
+    parsed, ca_pem = _read_headers(session, headers), "" if ca_file is None else _read_ca(Path(ca_file))
+
+    async def work(client: Client) -> str:
+        return await client.alerts.add(
+            url, kind, name=name, stacks=stacks, severities=severities, headers=parsed, ca_pem=ca_pem
+        )
+
+    session.echo(session.run(work))
 
 
 @alert.command()
@@ -61,7 +106,8 @@ def add(session: Session, webhook: str | None, format_: str | None, heartbeat: s
 def ls(session: Session, format_: str, quiet: bool) -> None:
     """List the receivers and their delivery status."""
     rows = [_row(receiver, session.now()) for receiver in session.run(lambda client: client.alerts.list())]
-    show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
+    used = {header: key for header, key in OPTION_COLUMNS.items() if any(row[key] for row in rows)}
+    show_list(session, COLUMNS | used, rows, format_=format_, quiet=quiet, key="Name")
 
 
 @alert.command()
@@ -76,8 +122,59 @@ def rm(session: Session, refs: Sequence[str]) -> int:
 @click.argument("refs", metavar="NAME...", nargs=-1, required=True)
 @click.pass_obj
 def send_test(session: Session, refs: Sequence[str]) -> int:
-    """Send a test message to receivers, and report whether it was delivered."""
-    return apply_to_each(session, refs, lambda client, ref: client.alerts.test(ref))
+    """Send a test message to receivers, and show their replies on standard error."""
+
+    async def work(client: Client, ref: str) -> None:
+        if reply := await client.alerts.test(ref):
+            session.warn(f"{ref} replied with {reply}")
+
+    return apply_to_each(session, refs, work)
+
+
+def _target_options(command: Command) -> Command:
+    for decorate in (
+        click.option("--all", "everything", is_flag=True, help="The whole cluster."),
+        click.option("--service", metavar="NAME", help="A service."),
+        click.option("--stack", metavar="NAME", help="The services of a stack."),
+        click.option("--node", metavar="NAME", help="A node, and the services that wait for it."),
+    ):
+        command = decorate(command)
+    return command
+
+
+@alert.command()
+@_target_options
+@click.option("--for", "duration", required=True, metavar="DURATION", help="How long, such as 2h or 3d; at most 30d.")
+@click.option("--comment", default="", metavar="TEXT", help="Say why, for `alert mutes`.")
+@click.pass_obj
+def mute(session: Session, /, duration: str, comment: str, **target: Any) -> None:
+    """Start no alerts for a while, such as during maintenance.
+
+    Whatever is still wrong when the mute ends is sent then. Muting the same object again replaces its mute.
+    """
+    kind, name = _mute_target(**target)
+    duration_s = parse_lifetime_s(duration)
+    created = session.run(lambda client: client.alerts.mute(kind, name, duration_s, comment=comment))
+    session.echo(f"{_describe_target(kind, created.name)} is muted until {format_timestamp(created.expires_at)}")
+
+
+@alert.command()
+@_target_options
+@click.pass_obj
+def unmute(session: Session, /, **target: Any) -> None:
+    """End a mute early, and send whatever is still wrong."""
+    kind, name = _mute_target(**target)
+    session.run(lambda client: client.alerts.unmute(kind, name))
+    session.echo(f"{_describe_target(kind, name)} is no longer muted")
+
+
+@alert.command()
+@list_options
+@click.pass_obj
+def mutes(session: Session, format_: str, quiet: bool) -> None:
+    """List the mutes that are in effect."""
+    rows = [_mute_row(one, session.now()) for one in session.run(lambda client: client.alerts.mutes())]
+    show_list(session, MUTE_COLUMNS, rows, format_=format_, quiet=quiet)
 
 
 @alert.command()
@@ -85,16 +182,61 @@ def send_test(session: Session, refs: Sequence[str]) -> int:
 def issues(session: Session) -> None:
     """Show what is wrong right now, with causes and fixes."""
     found = session.run(lambda client: client.cluster.issues())
-    blocks = [f"{one.severity.upper()}: {one.summary}\n  Cause: {one.cause}\n  Fix:   {one.fix}" for one in found]
-    session.echo("\n\n".join(blocks) or "No issues.")
+    session.echo("\n\n".join(_format_issue(one, session.now()) for one in found) or "No issues.")
 
 
-def _read_url(session: Session, value: str) -> str:
+def _format_issue(issue: ClusterIssue, now: float) -> str:
+    muted = f" (muted; that ends {_format_end(issue.muted_until, now)})" if issue.muted_until else ""
+    affects = f"\n         It affects {issue.services_text}" if issue.services else ""
+    return f"{issue.severity.upper()}: {issue.summary}{muted}\n  Cause: {issue.cause}{affects}\n  Fix:   {issue.fix}"
+
+
+def _format_end(at: float, now: float) -> str:
+    return f"in {human_duration(max(0.0, at - now)).lower()}"
+
+
+def _mute_target(node: str | None, stack: str | None, service: str | None, everything: bool) -> tuple[MuteKind, str]:
+    names = {
+        MuteKind.NODE: node,
+        MuteKind.STACK: stack,
+        MuteKind.SERVICE: service,
+        MuteKind.CLUSTER: "" if everything else None,
+    }
+    given = [(kind, name) for kind, name in names.items() if name is not None]
+    if len(given) != 1:
+        raise usage_error("specify one of --node, --stack, --service and --all")
+    return given[0]
+
+
+def _describe_target(kind: MuteKind, name: str) -> str:
+    return f"{kind} {name}" if name else "the cluster"
+
+
+def _read_headers(session: Session, values: Sequence[str]) -> dict[str, str]:
+    """Parse `--header` options. A file has one header on each line."""
+    headers: dict[str, str] = {}
+    for text in values:
+        lines = _read_secret(session, text, 2 * MAX_HEADERS * MAX_HEADER_LENGTH).splitlines()
+        for line in [one for one in lines if one.strip()] or [""]:
+            name, separator, value = line.partition(":")
+            if not separator or name in headers:
+                raise usage_error("--header needs the form 'NAME: VALUE', and each name only once")
+            headers[name] = value.strip()
+    return headers
+
+
+def _read_ca(path: Path) -> str:
+    if not (text := read_data_file(path, MAX_CA_BYTES).decode(errors="replace").strip()):
+        raise usage_error(f"--ca-file: {path} is empty")
+    return text
+
+
+def _read_secret(session: Session, value: str, limit_bytes: int) -> str:
     if value == "-":
         standard_input = session.stdin()  # keep a reference: finalizing it closes the buffer
-        data = read_data(standard_input.buffer, "standard input", 2 * MAX_URL_LENGTH)
+        data = read_data(standard_input.buffer, "standard input", limit_bytes)
     elif value.startswith("@"):
-        data = read_data_file(Path(value[1:]), 2 * MAX_URL_LENGTH)
+        data = read_data_file(Path(value[1:]), limit_bytes)
     else:
         return value
     return data.decode(errors="replace").strip()
@@ -110,4 +252,20 @@ def _row(receiver: ReceiverStatus, now: float) -> dict[str, Any]:
         "LastSuccess": format_ago(receiver.last_success_at, now) if receiver.last_success_at else "",
         "Error": receiver.last_error,
         "CreatedAt": format_ago(receiver.created_at, now),
+        "Stacks": ",".join(receiver.stacks),
+        "Severities": ",".join(receiver.severities),
+        "Headers": ", ".join(f"{name}: <hidden>" for name in receiver.header_names),
+        "PrivateCA": receiver.has_ca,
+    }
+
+
+def _mute_row(one: AlertMute, now: float) -> dict[str, Any]:
+    return {
+        "ID": one.id,
+        "Type": one.kind.value,
+        "Name": one.name,
+        "Ends": _format_end(one.expires_at, now),
+        "EndsAt": format_timestamp(one.expires_at),
+        "CreatedBy": one.created_by,
+        "Comment": one.comment,
     }

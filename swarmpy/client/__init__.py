@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, Written
     from swarmpy.errors import Code, SwarmError
     from swarmpy.model.access import Grant, Quota, Role
-    from swarmpy.model.alerts import ReceiverKind, ReceiverStatus
+    from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind, ReceiverStatus
     from swarmpy.model.autoscaling import AutoscalingPolicy
     from swarmpy.model.backup import BackupWork
     from swarmpy.model.backup_policy import BackupMode, BackupPolicy
@@ -83,6 +83,7 @@ if TYPE_CHECKING:
     from swarmpy.reasons import Reason
 
 __all__ = [
+    "AlertMute",
     "AutoscalingPolicy",
     "BackupMode",
     "BackupPolicy",
@@ -113,6 +114,7 @@ __all__ = [
     "LogLine",
     "MissingNode",
     "ModeKind",
+    "MuteKind",
     "NetworkAttachment",
     "NetworkFilter",
     "NetworkSpec",
@@ -175,7 +177,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.errors": "Code SwarmError",
     "swarmpy.reasons": "Reason",
     "swarmpy.model.access": "Grant Quota Role",
-    "swarmpy.model.alerts": "ReceiverKind ReceiverStatus",
+    "swarmpy.model.alerts": "AlertMute MuteKind ReceiverKind ReceiverStatus",
     "swarmpy.model.autoscaling": "AutoscalingPolicy",
     "swarmpy.model.backup": "BackupWork",
     "swarmpy.model.backup_policy": "BackupMode BackupPolicy",

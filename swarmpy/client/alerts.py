@@ -1,12 +1,19 @@
-"""Client calls for the receivers of alerts."""
+"""Client calls for the receivers of alerts, and for mutes."""
 
 from __future__ import annotations
 
+import builtins
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.alerts import ReceiverKind, ReceiverStatus, check_receiver_url
+from swarmpy.client.cluster import ClusterCalls
+from swarmpy.errors import precondition
+from swarmpy.model import features
+from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind, ReceiverStatus, check_receiver_url
+from swarmpy.model.validate.alerts import check_headers, check_mute
+from swarmpy.rpc.convert import from_proto
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.alerts_pb2_grpc import AlertsAsyncStub  # exists only in the type stubs
@@ -16,18 +23,50 @@ _WEBHOOK_TIMEOUT_S: Final = 10.0
 
 
 class Alerts:
-    """The webhooks and heartbeat URLs that the leader notifies (`client.alerts`). URLs cannot be read back."""
+    """The webhooks and heartbeat URLs that the leader notifies, and mutes (`client.alerts`).
 
-    def __init__(self, stub: AlertsAsyncStub, call: Caller) -> None:
+    URLs and the values of headers cannot be read back.
+    """
+
+    def __init__(self, stub: AlertsAsyncStub, call: Caller, cluster: ClusterCalls | None = None) -> None:
         self._stub = stub
         self._call = call
+        self._cluster = cluster
 
     async def add(
-        self, url: str, kind: ReceiverKind = ReceiverKind.JSON, *, name: str = "", timeout_s: float | None = None
+        self,
+        url: str,
+        kind: ReceiverKind = ReceiverKind.JSON,
+        *,
+        name: str = "",
+        stacks: Sequence[str] = (),
+        severities: Sequence[str] = (),
+        headers: Mapping[str, str] | None = None,
+        ca_pem: str = "",
+        timeout_s: float | None = None,
     ) -> str:
-        """Add a receiver and return its name, which by default is derived from `kind`."""
+        """Add a receiver and return its name, which by default is derived from `kind`.
+
+        Args:
+            stacks: send only the alerts of these stacks: names, or prefixes followed by `*`.
+            severities: send only the alerts with these `Severity` values.
+            headers: added to each request, and stored like a secret.
+            ca_pem: the CA certificates to trust instead of the system's.
+        """
         check_receiver_url(url)
-        request = pb.AddReceiverRequest(request_id=self._call.request_id(), name=name, kind=kind, url=url)
+        check_headers(headers or {})
+        if stacks or severities or headers or ca_pem:
+            await self._require_option_support(timeout_s)
+        request = pb.AddReceiverRequest(
+            request_id=self._call.request_id(),
+            name=name,
+            kind=kind,
+            url=url,
+            stacks=stacks,
+            severities=severities,
+            headers=headers,
+            ca_pem=ca_pem,
+        )
         return (await self._call(self._stub.AddReceiver, request, timeout_s)).name
 
     async def remove(self, ref: str, *, timeout_s: float | None = None) -> None:
@@ -35,17 +74,52 @@ class Alerts:
         request = pb.RemoveReceiverRequest(request_id=self._call.request_id(), ref=ref)
         await self._call(self._stub.RemoveReceiver, request, timeout_s)
 
-    async def test(self, ref: str, *, timeout_s: float | None = None) -> None:
-        """Have the leader send a test message or a heartbeat now.
+    async def test(self, ref: str, *, timeout_s: float | None = None) -> str:
+        """Have the leader send a test message or a heartbeat now. Return the reply's status and the start of its body.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, with the cause, if it was not delivered.
         """
         request = pb.TestReceiverRequest(request_id=self._call.request_id(), ref=ref)
-        await self._call(self._stub.TestReceiver, request, timeout_s or self._call.timeout_s + _WEBHOOK_TIMEOUT_S)
+        timeout_s = timeout_s or self._call.timeout_s + _WEBHOOK_TIMEOUT_S
+        return (await self._call(self._stub.TestReceiver, request, timeout_s)).reply
 
     async def list(self, *, timeout_s: float | None = None) -> list[ReceiverStatus]:
         """Return the receivers with their delivery status, in order of name."""
         response = await self._call(self._stub.ListReceivers, pb.ListReceiversRequest(), timeout_s)
-        fields = ReceiverStatus.__struct_fields__
-        return [ReceiverStatus(**{name: getattr(one, name) for name in fields}) for one in response.receivers]
+        return [from_proto(one, ReceiverStatus) for one in response.receivers]
+
+    async def mute(
+        self, kind: MuteKind, name: str, duration_s: float, *, comment: str = "", timeout_s: float | None = None
+    ) -> AlertMute:
+        """Start no alerts for a node, stack or service, or for the cluster (whose `name` is empty), for a while.
+
+        This replaces any mute of the same object. Issues that remain when it ends cause alerts then.
+        """
+        check_mute(duration_s, comment)
+        request = pb.MuteRequest(
+            request_id=self._call.request_id(), kind=kind, name=name, duration_s=duration_s, comment=comment
+        )
+        return from_proto((await self._call(self._stub.Mute, request, timeout_s)).mute, AlertMute)
+
+    async def unmute(self, kind: MuteKind, name: str = "", *, timeout_s: float | None = None) -> None:
+        """End a mute early."""
+        request = pb.UnmuteRequest(request_id=self._call.request_id(), kind=kind, name=name)
+        await self._call(self._stub.Unmute, request, timeout_s)
+
+    async def mutes(self, *, timeout_s: float | None = None) -> builtins.list[AlertMute]:
+        """Return the mutes that are in effect, except those of stacks that the caller may not see."""
+        response = await self._call(self._stub.ListMutes, pb.ListMutesRequest(), timeout_s)
+        return [from_proto(one, AlertMute) for one in response.mutes]
+
+    async def _require_option_support(self, timeout_s: float | None) -> None:
+        """Raise FAILED_PRECONDITION if a leader of an earlier release might store a receiver without its options."""
+        if self._cluster is None:
+            raise precondition(
+                "a receiver's stacks, severities, headers and CA need a whole client: use `client.alerts`"
+            )
+        if (await self._cluster.get(timeout_s=timeout_s)).cluster.feature_level < features.RECEIVER_OPTIONS:
+            raise precondition(
+                "a manager of this cluster cannot store a receiver's stacks, severities, headers or CA yet: "
+                "upgrade all managers first"
+            )

@@ -350,7 +350,7 @@ class Client:
         from swarmpy.api.v1 import alerts_pb2
         from swarmpy.client.alerts import Alerts
 
-        return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call)
+        return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call, self.cluster)
 
     @cached_property
     def backups(self) -> Backups:

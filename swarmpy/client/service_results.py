@@ -9,12 +9,17 @@ from swarmpy.model.spec import ServiceSpec
 
 
 class ServiceStatus(Model, frozen=True):
-    """A service's desired, running and ready task counts. `completed` counts the tasks of a job's latest run."""
+    """A service's desired, running and ready task counts.
+
+    `completed` counts the tasks of a job's latest run, and `restarts` the restarts of its replicas since they got their
+    current version.
+    """
 
     desired: int = 0
     running: int = 0
     ready: int = 0
     completed: int = 0
+    restarts: int = 0
 
 
 class ListedService(Model, frozen=True):

@@ -480,5 +480,9 @@ def _to_write_result(response: pb.UpdateServiceResponse) -> ServiceWriteResult:
 
 def _to_service_status(message: pb.ServiceStatus) -> ServiceStatus:
     return ServiceStatus(
-        desired=message.desired, running=message.running, ready=message.ready, completed=message.completed
+        desired=message.desired,
+        running=message.running,
+        ready=message.ready,
+        completed=message.completed,
+        restarts=message.restarts,
     )

@@ -8,6 +8,7 @@ from swarmpy.model.base import Model
 
 LOCAL_USER: Final = "local"
 """The name of whoever uses a manager's socket without a credential. No user may have it."""
+EXPIRY_NOTICE_S: Final = 14 * 86400.0
 
 
 class Role(enum.StrEnum):
@@ -55,9 +56,12 @@ class Grant(Model, frozen=True):
 
     def covers(self, stack: str) -> bool:
         """Return whether the grant applies to a stack; an empty name stands for objects outside any stack."""
-        return self.role is Role.ADMIN or any(
-            stack.startswith(pattern[:-1]) if pattern.endswith("*") else stack == pattern for pattern in self.stacks
-        )
+        return self.role is Role.ADMIN or matches_stack(self.stacks, stack)
+
+
+def matches_stack(patterns: Iterable[str], stack: str) -> bool:
+    """Return whether one of the patterns is the stack's name, or a prefix of it followed by `*`."""
+    return any(stack.startswith(pattern[:-1]) if pattern.endswith("*") else stack == pattern for pattern in patterns)
 
 
 def is_granted(grants: Iterable[Grant], role: Role, stack: str) -> bool:
@@ -108,6 +112,13 @@ class Token(Model, frozen=True):
 
     def is_expired(self, now_s: float) -> bool:
         return 0 < self.expires_at <= now_s
+
+    @property
+    def expiry_notice_s(self) -> float:
+        """How long before its expiry to warn: two weeks, or a third of its lifetime if that is less; 0 for never."""
+        if not self.expires_at or self.kind is TokenKind.SESSION:
+            return 0.0
+        return min(EXPIRY_NOTICE_S, (self.expires_at - self.created_at) / 3)
 
 
 class CallerIdentity(Model, frozen=True):

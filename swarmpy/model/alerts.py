@@ -1,10 +1,11 @@
-"""Alerts: the receivers that are notified of the cluster's issues, and the record of what each was sent."""
+"""Alerts: the receivers that are notified of the cluster's issues, the record of what each was sent, and mutes."""
 
 import enum
 from typing import Final
 from urllib.parse import urlsplit
 
 from swarmpy.errors import invalid
+from swarmpy.model.access import matches_stack
 from swarmpy.model.base import Model
 from swarmpy.model.issues import ClusterIssue
 
@@ -23,7 +24,11 @@ class ReceiverKind(enum.StrEnum):
 
 
 class AlertReceiver(Model, frozen=True):
-    """A stored receiver, written by the API. `sealed_url` is encrypted with the cluster's `data_key`."""
+    """A stored receiver, written by the API.
+
+    `sealed_url` and `sealed_headers` (a JSON object) are encrypted with the cluster's `data_key`. `stacks` (patterns,
+    as in a grant) and `severities` limit its alerts unless they are empty. `ca_pem` replaces the system's trusted CAs.
+    """
 
     id: str
     name: str
@@ -31,6 +36,15 @@ class AlertReceiver(Model, frozen=True):
     sealed_url: bytes
     version: int = 0
     created_at: float = 0.0
+    stacks: tuple[str, ...] = ()
+    severities: tuple[str, ...] = ()
+    header_names: tuple[str, ...] = ()
+    sealed_headers: bytes = b""
+    ca_pem: str = ""
+
+    def covers(self, stack: str) -> bool:
+        """Return whether it gets the alerts of a stack; an empty name stands for services outside any stack."""
+        return not self.stacks or matches_stack(self.stacks, stack)
 
 
 class Alert(Model, frozen=True):
@@ -62,7 +76,7 @@ class Alert(Model, frozen=True):
 
 
 class ReceiverStatus(Model, frozen=True):
-    """A receiver as users see it, without its URL. `kind` holds a `ReceiverKind` value.
+    """A receiver as users see it, without its URL and its headers' values. `kind` holds a `ReceiverKind` value.
 
     `firing` counts its alerts that have not ended, and `queued` its undelivered messages. `last_success_at` (a Unix
     time, or 0) and `last_error` (empty if the last attempt succeeded) cover only the current leader's attempts.
@@ -76,6 +90,46 @@ class ReceiverStatus(Model, frozen=True):
     queued: int = 0
     last_success_at: float = 0.0
     last_error: str = ""
+    stacks: tuple[str, ...] = ()
+    severities: tuple[str, ...] = ()
+    header_names: tuple[str, ...] = ()
+    has_ca: bool = False
+
+
+class MuteKind(enum.StrEnum):
+    """What a mute covers. That of a node includes the services that wait for the node."""
+
+    CLUSTER = "cluster"
+    NODE = "node"
+    STACK = "stack"
+    SERVICE = "service"
+
+
+class AlertMute(Model, frozen=True):
+    """A period in which no alert starts for the cluster, or for the node, stack or service `name`.
+
+    The API writes it, and the alert loop deletes it after `expires_at`, a Unix time. `id` is its `mute_id`, so a new
+    mute replaces that of the same object. `stack` is the muted stack, or that of the muted service.
+    """
+
+    id: str
+    kind: MuteKind
+    name: str = ""
+    stack: str = ""
+    expires_at: float = 0.0
+    comment: str = ""
+    created_by: str = ""
+    created_at: float = 0.0
+    version: int = 0
+
+    @property
+    def owning_stack(self) -> str | None:
+        """The stack whose operators may change it ("" outside all stacks), or None if only admins may."""
+        return self.stack if self.kind in (MuteKind.STACK, MuteKind.SERVICE) else None
+
+
+def mute_id(kind: MuteKind, name: str) -> str:
+    return f"{kind}/{name}" if name else kind.value
 
 
 def check_receiver_url(url: str) -> None:

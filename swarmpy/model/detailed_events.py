@@ -1,10 +1,11 @@
-"""The events that Docker does not have: task failures and health, node outages, rollouts and job runs. Pure."""
+"""The events that Docker does not have: task failures and health, node outages, rollouts, job runs and alerts. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
 
+from swarmpy.model.alerts import Alert
 from swarmpy.model.backup import BackupStatus, BackupWork
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.node import Node
@@ -34,6 +35,8 @@ def task_action(before: Task, after: Task) -> tuple[str, str] | None:
         if after.state in (TaskState.FAILED, TaskState.REJECTED):
             return "oom" if after.status_reason == Reason.OUT_OF_MEMORY else "fail", after.error or after.message
         return ("lost", "its node has been down for too long") if after.state is TaskState.ORPHANED else None
+    if after.oom_kills > before.oom_kills:
+        return "oom", "a process was killed for lack of memory"
     if not after.is_wanted:
         return None
     if after.status_reason == Reason.UNHEALTHY and before.status_reason != Reason.UNHEALTHY:
@@ -57,6 +60,20 @@ def task_event(task: Task, action: str, message: str, *, service: str, node: str
         "reason": task.status_reason,
     }
     return _event("task", action, task.id, at, attributes, message)
+
+
+def alert_events(before: Alert | None, after: Alert) -> Iterator[NodeEvent]:
+    """Yield the event for a service's alert that has started or ended."""
+    issue = after.issue
+    if issue.kind == "service" and (before is None or before.is_firing != after.is_firing):
+        action, at = ("firing", after.started_at) if after.is_firing else ("resolved", after.ended_at)
+        attributes = {
+            "name": issue.name,
+            "service.id": issue.object_id,
+            "severity": issue.severity,
+            "condition": issue.condition,
+        }
+        yield _event("service", f"alert: {action}", issue.object_id, at, attributes, issue.summary)
 
 
 def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:

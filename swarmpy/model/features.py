@@ -157,6 +157,15 @@ SWARM_IMAGES: Final = 8
 KEPT_LOGS: Final = 8
 """Minimum feature level for the cluster's log settings, and for the log-reader role."""
 
+TASK_FAILURES: Final = 8
+"""Minimum feature level for recording a task's OOM kills, and its replica's restart count and failure times."""
+
+RECEIVER_OPTIONS: Final = 8
+"""Minimum feature level for a receiver's stacks, severities, headers and CA, and an alert's stack and services."""
+
+ALERT_MUTES: Final = 8
+"""Minimum feature level for muting alerts."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

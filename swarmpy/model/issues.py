@@ -1,8 +1,11 @@
 """Cluster issues: what is wrong right now, with its cause and fix."""
 
 import enum
+from typing import Final
 
 from swarmpy.model.base import Model
+
+_MAX_SERVICES_SHOWN: Final = 20
 
 
 class Severity(enum.StrEnum):
@@ -21,6 +24,8 @@ class Condition(enum.StrEnum):
     STATS_MISSING = "stats_missing"
     PORT_UNSERVED = "port_unserved"
     REPLICAS_MISSING = "replicas_missing"
+    REPEATED_CRASHES = "repeated_crashes"
+    REPEATED_OOM_KILLS = "repeated_oom_kills"
     PORT_CLOSED = "port_closed"
     UPDATE_FAILED = "update_failed"
     UPDATE_WAITING = "update_waiting"
@@ -41,14 +46,16 @@ class Condition(enum.StrEnum):
     BACKUP_OVERDUE = "backup_overdue"
     BACKUP_UNVERIFIED = "backup_unverified"
     IMAGE_COPIES_MISSING = "image_copies_missing"
+    TOKEN_EXPIRING = "token_expiring"
 
 
 class ClusterIssue(Model, frozen=True):
-    """A current problem of one node, service or backup target.
+    """A current problem of one node, service, token or backup target.
 
-    `key` identifies the issue for as long as it lasts. `kind` is the type of the object: `node`, `service`, or `target`
-    for a backup target. `object_id` and `name` are the object's. `since` is the Unix time at which the issue began, or
-    0 if unknown.
+    `key` identifies the issue for as long as it lasts. `kind` is the type of the object: `node`, `service`, `token`, or
+    `target` for a backup target. `object_id` and `name` are the object's, and `stack` is a service's. `services` names
+    those that a down node affects. `since` is the Unix time at which the issue began, or 0 if unknown. `muted_until` is
+    the Unix time until which it causes no alert, or 0.
 
     `summary`, `cause` and `fix` are plain text. `cause` may quote a task's output. `fix` puts commands in backticks.
     `severity` and `condition` hold `Severity` and `Condition` values; a newer manager may send others.
@@ -64,6 +71,15 @@ class ClusterIssue(Model, frozen=True):
     fix: str = ""
     since: float = 0.0
     condition: str = ""
+    stack: str = ""
+    services: tuple[str, ...] = ()
+    muted_until: float = 0.0
+
+    @property
+    def services_text(self) -> str:
+        """The affected services as a short list, such as `api, db and 12 more`."""
+        hidden = len(self.services) - _MAX_SERVICES_SHOWN
+        return ", ".join(self.services[:_MAX_SERVICES_SHOWN]) + (f" and {hidden} more" if hidden > 0 else "")
 
 
 def issue_key(condition: Condition, object_id: str) -> str:

@@ -31,7 +31,8 @@ class TaskStatus(Model, frozen=True):
     `closed_ports` are the target ports on which the task has not listened yet. Only a task without a health or
     readiness check has any.
 
-    `reason` is the `Reason` value for `error` or `not_ready_reason`, if one applies.
+    `reason` is the `Reason` value for `error` or `not_ready_reason`, if one applies. `oom_kills` counts the task's
+    processes that the kernel has killed for lack of memory.
     """
 
     state: TaskState
@@ -46,6 +47,7 @@ class TaskStatus(Model, frozen=True):
     host_ports: tuple[HostPort, ...] = ()
     closed_ports: tuple[TargetPort, ...] = ()
     reason: str = ""
+    oom_kills: int = 0
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
@@ -90,6 +92,10 @@ class Task(Model, frozen=True):
 
     `status_reason` and `pending_causes` hold the `Reason` values behind the status and `pending_reason`. They are empty
     below feature level 7.
+
+    `total_restarts`, `crash_times` and `oom_times` are the history of the replica in this version (feature level 8).
+    The orchestrator copies them from the task's predecessor, and the dispatcher appends the leader's time of each
+    failure. See `swarmpy.model.failures`.
     """
 
     id: str
@@ -123,6 +129,10 @@ class Task(Model, frozen=True):
     volume_warning: str = ""
     status_reason: str = ""
     pending_causes: tuple[str, ...] = ()
+    oom_kills: int = 0
+    total_restarts: int = 0
+    crash_times: tuple[float, ...] = ()
+    oom_times: tuple[float, ...] = ()
 
     @property
     def status(self) -> TaskStatus:
@@ -140,6 +150,7 @@ class Task(Model, frozen=True):
             host_ports=self.host_ports,
             closed_ports=self.closed_ports,
             reason=self.status_reason,
+            oom_kills=self.oom_kills,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -158,6 +169,7 @@ class Task(Model, frozen=True):
             host_ports=status.host_ports,
             closed_ports=status.closed_ports,
             status_reason=status.reason,
+            oom_kills=status.oom_kills,
         )
 
     @property

@@ -152,6 +152,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Alerts": {
         "ListReceivers": Policy(Runs.LEADER_UNLESS_STALE, Role.ADMIN, "manage alerts"),
         "AddReceiver RemoveReceiver TestReceiver": Policy(Runs.LEADER, Role.ADMIN, "manage alerts"),
+        "ListMutes": Policy(Runs.READ, Role.VIEWER, "view mutes"),
+        "Mute Unmute": Policy(Runs.LEADER, Role.OPERATOR, "mute alerts"),
     },
     "Upgrades": {
         "GetUpgrade": Policy(Runs.READ, Role.VIEWER, "view the cluster"),

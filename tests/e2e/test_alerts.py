@@ -16,6 +16,7 @@ from tests.support.webhook_server import webhook_server
 
 pytestmark = pytest.mark.e2e
 
+HOG = "while :; do head -c 100M /dev/zero | tail; sleep 0.2; done"
 JOB = ("service", "create", "--detach", "--name", "backup", "--mode", "replicated-job", "--restart-condition", "none")
 
 
@@ -72,3 +73,36 @@ async def test_commands_of_the_manual_succeed(tmp_path):
             await cluster.manager.cli(*(word.replace("@", f"@{tmp_path}/") for word in shlex.split(command.text)[1:]))
         assert server.bodies("/slack")[0]["text"].startswith("[TEST] ")
         assert (await cluster.manager.cli("alert", "ls", "--quiet")).out == "heartbeat\n"
+
+
+@pytest.mark.needs("root")
+async def test_killed_children_alert_and_crashes_are_counted_and_masked():
+    async with webhook_server() as server, Cluster() as cluster:
+        cli, client = cluster.manager.cli, cluster.manager.client
+        await cli("alert", "add", "--webhook", f"{server.url}/all", "--header", "-", stdin=b"X-Key: hunter2\n")
+        await cli("secret", "create", "key", "-", stdin=b"s3cret-key\n")
+        create = ("service", "create", "--detach", "--process", "--name")
+        script = 'echo "no login as $PW with s3cret-key" >&2; exit 1'
+        await cli(
+            *create, "db", "-e", "PW=topsecret", "--secret", "key", "--restart-max-attempts", "2", "sh", "-c", script
+        )
+        await cli(*create, "hog", "--limit-memory", "16M", "sh", "-c", HOG)
+
+        async def has_restarted():
+            return {one.service.name: one.status.restarts for one in await client.services.list()} == {
+                "db": 2,
+                "hog": 0,
+            }
+
+        async def has_alerted():
+            return any(body["condition"] == "repeated_oom_kills" for body in server.bodies("/all"))
+
+        await until(has_restarted, what="db was restarted twice")
+        await until(has_alerted, what="the OOM kills caused an alert", deadline_s=30)
+        assert server.requests[0][0].headers["X-Key"] == "hunter2"
+        assert "(2 restarts)" in (await cli("service", "ls")).out
+        events = (await cli("events", "--since", "1m", "--until", "0s")).out
+        assert all(text in events for text in (" task oom ", " alert: firing ", "no login as <hidden> with <hidden>"))
+        shown = events + (await cli("service", "ps", "--no-trunc", "db")).out + (await cli("alert", "issues")).out
+        shown += (await cli("alert", "ls")).out
+        assert not any(text in shown for text in ("topsecret", "s3cret", "hunter2"))

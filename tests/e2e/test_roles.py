@@ -81,7 +81,7 @@ CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
-    "GetUpgrade ListBackups ListPoints ListSwarmImages",
+    "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages",
     DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""
@@ -108,6 +108,8 @@ OBJECT_CALLS = {
     "ProceedService": (OPERATOR, by_ref("idle")),
     "AcknowledgeData": (OPERATOR, by_ref("idle")),
     "RunBackups": (OPERATOR, lambda t: {"ref": t.name("idle"), "work": "backup"}),
+    "Mute": (OPERATOR, lambda t: {"kind": "service", "name": t.name("idle"), "duration_s": 60}),
+    "Unmute": (OPERATOR, lambda t: {"kind": "service", "name": t.name("idle")}),
     "RollbackService": (
         OPERATOR,
         lambda t: {"service_id": t.service.id, "version": t.service.version, "to_spec_version": 1},

@@ -134,20 +134,26 @@ class CgroupManager:
             dict.fromkeys(str(self._task_cgroup(controller, task_id) / "cgroup.procs") for controller in controllers)
         )
 
+    def oom_kills(self, task_id: str) -> int:
+        """Return how many of the task's processes the OOM killer has killed; 0 if it has no memory cgroup."""
+        return parse_oom_kills(self._read_memory_file(task_id, _OOM_FILE))
+
     def oom_limit(self, task_id: str) -> int:
         """Return the task's memory limit in bytes if its cgroup had an OOM kill, otherwise 0."""
+        limit = self._read_memory_file(task_id, _LIMIT_FILE).strip() if self.oom_kills(task_id) else ""
+        return int(limit) if limit.isdecimal() and int(limit) < _NO_LIMIT_BYTES else 0  # without a limit, v2 has "max"
+
+    def _read_memory_file(self, task_id: str, names: Mapping[int, str]) -> str:
+        """Return a file of the task's memory cgroup, given its name in each cgroup version; empty if there is none."""
         hierarchy = self._hierarchies.get("memory")
         if hierarchy is None:
-            return 0
+            return ""
         base = self._node_cgroup(hierarchy)
         try:
             group = next((base / name for name in _cgroup_names(task_id) if (base / name).exists()), base / task_id)
-            if parse_oom_kills((group / _OOM_FILE[hierarchy.version]).read_text()):
-                limit = int((group / _LIMIT_FILE[hierarchy.version]).read_text())
-                return limit if limit < _NO_LIMIT_BYTES else 0
-        except (OSError, ValueError):
-            return 0  # without a memory limit, the cgroup is missing or its limit is "max"
-        return 0
+            return (group / names[hierarchy.version]).read_text()
+        except OSError:
+            return ""  # a plain process without limits has no cgroup
 
     async def remove(self, task_id: str) -> None:
         """Kill any processes left in the task's cgroups and remove the cgroups.

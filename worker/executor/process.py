@@ -89,7 +89,8 @@ class ProcessExecutor:
     def _describe_exit(self, task_id: str, ended: TaskExit) -> TaskExitResult:
         log = self._logs.get(task_id)
         text = log.last_error_line() if log is not None else ""
-        return replace(to_exit(ended), oom_limit_bytes=self._cgroups.oom_limit(task_id), last_output=text)
+        limit_bytes, kills = self._cgroups.oom_limit(task_id), self._cgroups.oom_kills(task_id)
+        return replace(to_exit(ended), oom_limit_bytes=limit_bytes, oom_kills=kills, last_output=text)
 
     async def prepare(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
         process = self._plan(assignment, held)  # validate before creating anything

@@ -23,7 +23,8 @@ class TaskExitResult:
     + n as in Docker, with `by_signal` set, although a program can also exit with such a code itself.
 
     `at` is wall time in seconds. A non-zero `oom_limit_bytes` is the memory limit at which an OOM kill occurred in the
-    task's cgroup. `last_output` is the last line on standard error.
+    task's cgroup, and `oom_kills` counts those, with or without a limit. `last_output` is the last line on
+    standard error.
     """
 
     exit_code: int | None
@@ -32,6 +33,7 @@ class TaskExitResult:
     oom_limit_bytes: int = 0
     last_output: str = ""
     by_signal: bool = False
+    oom_kills: int = 0
 
 
 def signal_name(number: int) -> str:

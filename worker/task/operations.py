@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
@@ -19,7 +20,7 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.plan import has_own_network
-from swarmpy.worker.executor.protocol import Executor
+from swarmpy.worker.executor.protocol import Executor, TaskExitResult
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.named_resources import NamedResourceAllocator
@@ -30,6 +31,8 @@ from swarmpy.worker.task.tracked_task import TrackedTask
 
 RETRY_TIMEOUT_S: Final = 30.0
 """How long a node retries preparing or starting a task before it gives up."""
+OOM_BLAME_S: Final = 10.0
+"""How long after the OOM kill of one of its processes a task's failure is attributed to that."""
 
 _CLEANUP_OPERATIONS: Final = frozenset(
     {TaskOperationKind.SIGNAL, TaskOperationKind.KILL, TaskOperationKind.RELEASE, TaskOperationKind.REMOVE}
@@ -314,7 +317,7 @@ class TaskOperations:
         task = tracked.assignment.version.task
         in_own_directory = task.runtime is Runtime.PROCESS and not task.container.workdir
         outcome = outcome_from_exit(
-            ended=tracked.ended,
+            ended=self._without_old_oom_kills(tracked),
             stopping=tracked.signalled_s is not None,
             unhealthy="" if tracked.assignment.local else tracked.unhealthy,
             reason=tracked.assignment.desired_reason,
@@ -322,6 +325,14 @@ class TaskOperations:
             port=_assigned_port(tracked),
         )
         self._set_final_state(tracked, outcome)
+
+    def _without_old_oom_kills(self, tracked: TrackedTask) -> TaskExitResult | None:
+        """Return the task's exit, without OOM kills that it outlived. Otherwise a deploy would end it as failed."""
+        ended, seen_s = tracked.ended, tracked.oom_seen_s
+        if ended is None or not 0 < ended.oom_kills <= tracked.status.oom_kills:
+            return ended
+        is_recent = seen_s is not None and self._clock.monotonic() - seen_s < OOM_BLAME_S
+        return ended if is_recent and tracked.signalled_s is None else dataclasses.replace(ended, oom_limit_bytes=0)
 
     def _set_final_state(self, tracked: TrackedTask, outcome: TaskOutcome, *, gave_up: bool = False) -> None:
         self.ended[outcome.state] += 1
@@ -334,6 +345,7 @@ class TaskOperations:
             ready=False,
             not_ready_reason=outcome.error if gave_up else "",
             reason=outcome.reason.value,
+            oom_kills=max(tracked.status.oom_kills, tracked.ended.oom_kills if tracked.ended else 0),
         )
 
     async def _release(self, tracked: TrackedTask) -> None:

@@ -315,6 +315,18 @@ class TaskRunner:
             self._record_exit(tracked, ended)
             self._poke(tracked)
 
+    def report_oom_kills(self, count_kills: Callable[[str], int]) -> None:
+        """Report the service tasks that are still running after new OOM kills. `count_kills` takes a task's ID."""
+        for tracked in self._tasks.values():
+            is_running = tracked.process in (Process.RUNNING, Process.UNKNOWN) and bool(tracked.status.pid)
+            if (
+                is_running
+                and not tracked.assignment.local
+                and (kills := count_kills(tracked.id)) > tracked.status.oom_kills
+            ):
+                tracked.oom_seen_s = self._clock.monotonic()
+                self._operations.publish(tracked, oom_kills=kills)
+
     def delayed(self, task_id: str, reason: str) -> None:
         """Record that part of a task's preparation is being retried. An empty `reason` means it has recovered."""
         if tracked := self._tasks.get(task_id):

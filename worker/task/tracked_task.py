@@ -50,6 +50,7 @@ class TrackedTask:
     process: Process = Process.ABSENT
     start_time: int = 0  # in clock ticks; with the PID, identifies the process uniquely
     ended: TaskExitResult | None = None
+    oom_seen_s: float | None = None  # when an OOM kill was last noticed while it kept running
 
     removed: bool = False  # no longer assigned; deleted once it has stopped
     released: bool = False  # stopped, and its node resources have been freed

@@ -54,6 +54,21 @@ class AlertsStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.TestReceiverRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.TestReceiverResponse.FromString,
                 _registered_method=True)
+        self.Mute = channel.unary_unary(
+                '/swarmpy.api.v1.Alerts/Mute',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.MuteRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.MuteResponse.FromString,
+                _registered_method=True)
+        self.Unmute = channel.unary_unary(
+                '/swarmpy.api.v1.Alerts/Unmute',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.UnmuteRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.UnmuteResponse.FromString,
+                _registered_method=True)
+        self.ListMutes = channel.unary_unary(
+                '/swarmpy.api.v1.Alerts/ListMutes',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.ListMutesRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.ListMutesResponse.FromString,
+                _registered_method=True)
 
 
 class AlertsServicer:
@@ -84,6 +99,25 @@ class AlertsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Mute(self, request, context):
+        """Replaces any mute of the same object.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Unmute(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListMutes(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AlertsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -106,6 +140,21 @@ def add_AlertsServicer_to_server(servicer, server):
                     servicer.TestReceiver,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.TestReceiverRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.TestReceiverResponse.SerializeToString,
+            ),
+            'Mute': grpc.unary_unary_rpc_method_handler(
+                    servicer.Mute,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.MuteRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.MuteResponse.SerializeToString,
+            ),
+            'Unmute': grpc.unary_unary_rpc_method_handler(
+                    servicer.Unmute,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.UnmuteRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.UnmuteResponse.SerializeToString,
+            ),
+            'ListMutes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListMutes,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.ListMutesRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_alerts__pb2.ListMutesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -216,6 +265,87 @@ class Alerts:
             '/swarmpy.api.v1.Alerts/TestReceiver',
             swarmpy_dot_api_dot_v1_dot_alerts__pb2.TestReceiverRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_alerts__pb2.TestReceiverResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Mute(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Alerts/Mute',
+            swarmpy_dot_api_dot_v1_dot_alerts__pb2.MuteRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_alerts__pb2.MuteResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Unmute(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Alerts/Unmute',
+            swarmpy_dot_api_dot_v1_dot_alerts__pb2.UnmuteRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_alerts__pb2.UnmuteResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListMutes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Alerts/ListMutes',
+            swarmpy_dot_api_dot_v1_dot_alerts__pb2.ListMutesRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_alerts__pb2.ListMutesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1444,11 +1444,14 @@ class ServiceStatus(_message.Message):
     RUNNING_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
     COMPLETED_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
     desired: _builtins.int
     running: _builtins.int
     ready: _builtins.int
     completed: _builtins.int
     """of a job's last run"""
+    restarts: _builtins.int
+    """since the replicas got their current version"""
     def __init__(
         self,
         *,
@@ -1456,10 +1459,11 @@ class ServiceStatus(_message.Message):
         running: _builtins.int = ...,
         ready: _builtins.int = ...,
         completed: _builtins.int = ...,
+        restarts: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed", b"completed", "desired", b"desired", "ready", b"ready", "running", b"running"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed", b"completed", "desired", b"desired", "ready", b"ready", "restarts", b"restarts", "running", b"running"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2995,6 +2995,7 @@ class TaskStatus(_message.Message):
     HOST_PORTS_FIELD_NUMBER: _builtins.int
     CLOSED_PORTS_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    OOM_KILLS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -3006,6 +3007,7 @@ class TaskStatus(_message.Message):
     not_ready_reason: _builtins.str
     reason: _builtins.str
     """a value of swarmpy.reasons.Reason"""
+    oom_kills: _builtins.int
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3025,10 +3027,11 @@ class TaskStatus(_message.Message):
         host_ports: _abc.Iterable[Global___HostPort] | None = ...,
         closed_ports: _abc.Iterable[Global___TargetPort] | None = ...,
         reason: _builtins.str = ...,
+        oom_kills: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "host_ports", b"host_ports", "message", b"message", "not_ready_reason", b"not_ready_reason", "pid", b"pid", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "host_ports", b"host_ports", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -3071,6 +3074,10 @@ class Task(_message.Message):
     VOLUME_WARNING_FIELD_NUMBER: _builtins.int
     STATUS_REASON_FIELD_NUMBER: _builtins.int
     PENDING_CAUSES_FIELD_NUMBER: _builtins.int
+    OOM_KILLS_FIELD_NUMBER: _builtins.int
+    TOTAL_RESTARTS_FIELD_NUMBER: _builtins.int
+    CRASH_TIMES_FIELD_NUMBER: _builtins.int
+    OOM_TIMES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -3098,6 +3105,8 @@ class Task(_message.Message):
     iteration: _builtins.int
     volume_warning: _builtins.str
     status_reason: _builtins.str
+    oom_kills: _builtins.int
+    total_restarts: _builtins.int
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3106,6 +3115,10 @@ class Task(_message.Message):
     def closed_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
     @_builtins.property
     def pending_causes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def crash_times(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
+    def oom_times(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
     def __init__(
         self,
         *,
@@ -3140,10 +3153,14 @@ class Task(_message.Message):
         volume_warning: _builtins.str = ...,
         status_reason: _builtins.str = ...,
         pending_causes: _abc.Iterable[_builtins.str] | None = ...,
+        oom_kills: _builtins.int = ...,
+        total_restarts: _builtins.int = ...,
+        crash_times: _abc.Iterable[_builtins.float] | None = ...,
+        oom_times: _abc.Iterable[_builtins.float] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015
@@ -4207,6 +4224,9 @@ class ClusterIssue(_message.Message):
     FIX_FIELD_NUMBER: _builtins.int
     SINCE_FIELD_NUMBER: _builtins.int
     CONDITION_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    MUTED_UNTIL_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     severity: _builtins.str
     kind: _builtins.str
@@ -4217,6 +4237,10 @@ class ClusterIssue(_message.Message):
     fix: _builtins.str
     since: _builtins.float
     condition: _builtins.str
+    stack: _builtins.str
+    muted_until: _builtins.float
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -4230,10 +4254,13 @@ class ClusterIssue(_message.Message):
         fix: _builtins.str = ...,
         since: _builtins.float = ...,
         condition: _builtins.str = ...,
+        stack: _builtins.str = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+        muted_until: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "condition", b"condition", "fix", b"fix", "key", b"key", "kind", b"kind", "name", b"name", "object_id", b"object_id", "severity", b"severity", "since", b"since", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "condition", b"condition", "fix", b"fix", "key", b"key", "kind", b"kind", "muted_until", b"muted_until", "name", b"name", "object_id", b"object_id", "services", b"services", "severity", b"severity", "since", b"since", "stack", b"stack", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

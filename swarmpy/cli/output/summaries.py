@@ -49,8 +49,8 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     """Return the REPLICAS cell: running/desired tasks (`2/3`), plus any per-node limit or job completion count.
 
     Args:
-        ready: also show the ready count if some tasks are not ready, and a canary or manual pause. Without it, the
-            text matches Docker's, which scripts rely on.
+        ready: also show the ready count if some tasks are not ready, restarts, and a canary or manual pause. Without
+            it, the text matches Docker's, which scripts rely on.
     """
     text = f"{status.running}/{status.desired}"
     mode = service.spec.mode
@@ -60,6 +60,8 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     notes = []
     if ready and status.ready < status.running:
         notes.append(f"{status.ready} ready")
+    if ready and status.restarts:
+        notes.append(format_restarts(status.restarts))
     if ready and (release_stage(service).has_canaries or awaited_action(service)):
         notes.append("canary" if service.update_status.state is UpdateState.UPDATING else "update paused")
     if ready and service.member_wait is not None:
@@ -72,6 +74,10 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     if service.spec.task.placement.max_replicas:
         notes.append(f"max {service.spec.task.placement.max_replicas} per node")
     return f"{text} ({', '.join(notes)})" if notes else text
+
+
+def format_restarts(count: int) -> str:
+    return "1 restart" if count == 1 else f"{count} restarts"
 
 
 def format_published_ports(service: Service) -> str:

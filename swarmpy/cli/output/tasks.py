@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from swarmpy.cli.output.filters import filter_option, parse_filters
-from swarmpy.cli.output.formats import is_table_format, list_options, show_list
+from swarmpy.cli.output.formats import is_default_table, is_table_format, list_options, show_list
 from swarmpy.cli.output.port_errors import port_errors_by_node
 from swarmpy.cli.output.summaries import (
     capitalize_first,
     format_host_ports,
+    format_restarts,
     image_or_command,
     image_or_command_header,
     task_status_reason,
@@ -170,17 +171,22 @@ def _row(
     service = listing.services.get(task.service_id)
     if in_table and service is not None and task.is_wanted and is_canary(service, task):
         name += " (canary)"
+    state = format_current_state(task, session.now())
+    if is_default_table(view.format_) and task.total_restarts and not indented:
+        state += f" ({format_restarts(task.total_restarts)})"
     return {
         "ID": short_id(task.id, no_trunc=view.no_trunc),
         "Name": f" \\_ {name}" if indented and in_table else name,
         "Image": image_or_command(template, no_trunc=view.no_trunc) if template else "",
         "Node": listing.node_name(task, resolve=not view.no_resolve),
         "DesiredState": capitalize_first(desired_state_name(task)),
-        "CurrentState": format_current_state(task, session.now()),
+        "CurrentState": state,
         "Error": reason if view.no_trunc or not in_table else shorten(reason, REASON_WIDTH),
         "Ports": format_host_ports(task, service),
         "Addresses": ", ".join(one.address for one in task.networks),
         "ExitCode": task.exit_code,
+        "Restarts": task.total_restarts,
+        "OOMKills": task.oom_kills,
         "PID": task.pid,
         "SpecVersion": task.spec_version,
         "CreatedAt": format_timestamp(task.created_at),

@@ -72,7 +72,7 @@ def _row(listed: ListedService, *, no_trunc: bool, all_fields: bool) -> dict[str
         "Image": image_or_command(spec.task, no_trunc=no_trunc),
         "Ports": format_published_ports(service),
     }
-    return row | _extra_fields(service) if all_fields else row
+    return row | _extra_fields(service) | {"Restarts": listed.status.restarts} if all_fields else row
 
 
 def _extra_fields(service: Service) -> dict[str, Any]:

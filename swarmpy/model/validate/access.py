@@ -41,6 +41,15 @@ def normalize_grants(grants: Sequence[Grant]) -> tuple[Grant, ...]:
     return normalized
 
 
+def check_stack_patterns(noun: str, patterns: Sequence[str]) -> None:
+    """Raise INVALID_ARGUMENT unless a grant or an alert receiver can have these stack patterns."""
+    if len(patterns) > MAX_PATTERNS:
+        raise invalid(f"{len(patterns)} stacks are too many: a {noun} has at most {MAX_PATTERNS}")
+    for pattern in patterns:
+        if not _PATTERN.fullmatch(pattern):
+            raise invalid(f"invalid stack pattern {pattern[:80]!r}: use a stack's name, a prefix such as shop-*, or *")
+
+
 def _normalize_grant(grant: Grant) -> Grant:
     if grant.allow and grant.role is not Role.DEPLOYER:
         raise invalid(f"the {grant.role} role takes no exceptions: remove --allow, or use the deployer role")
@@ -54,9 +63,5 @@ def _normalize_grant(grant: Grant) -> Grant:
         return grant
     if not grant.stacks:
         raise invalid(f"the {grant.role} role needs stacks: add --stack NAME, or --stack '*' for all")
-    if len(grant.stacks) > MAX_PATTERNS:
-        raise invalid(f"{len(grant.stacks)} stacks are too many: a grant has at most {MAX_PATTERNS}")
-    for pattern in grant.stacks:
-        if not _PATTERN.fullmatch(pattern):
-            raise invalid(f"invalid stack pattern {pattern[:80]!r}: use a stack's name, a prefix such as shop-*, or *")
+    check_stack_patterns("grant", grant.stacks)
     return msgspec.structs.replace(grant, stacks=tuple(sorted(set(grant.stacks))), allow=parse_allow(grant.allow))

@@ -24,7 +24,7 @@ from swarmpy.model.cluster import Cluster
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
 from swarmpy.reasons import Reason
-from tests.support.clock import settle
+from tests.support.clock import FakeClock, settle
 from tests.support.store import put, running_store
 
 TASK = Task(id="a", service_id="s", spec_version=1, slot=1, node_id="n")
@@ -36,7 +36,7 @@ async def test_status_reason_is_stored_only_from_its_feature_level_on(level, is_
     async with running_store() as store, asyncio.TaskGroup() as group:
         await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
         await put(store, TASKS, TASK)
-        writer = TaskStatusWriter(store)
+        writer = TaskStatusWriter(store, FakeClock())
         status = TaskStatus(state=TaskState.FAILED, reason="from_the_future")
         await writer.put(TaskStatusBatch("n", (TaskStatusReport("a", status),), lambda: None))
         running = group.create_task(writer.run())

@@ -116,6 +116,7 @@ class ContainerExecutor:
             exited.status,
             exited.at_s or self._clock.now(),
             oom_limit_bytes=self._cgroups.oom_limit(task_id),
+            oom_kills=self._cgroups.oom_kills(task_id),
             last_output=log.last_error_line() if log is not None else "",
             by_signal=exited.status > _SIGNAL_EXIT_BASE,
         )

@@ -43,17 +43,20 @@ class Rig:
     def __init__(self, store, log):
         self.store, self.log, self.clock = store, log, FakeClock()
         self.attempts, self.failures, self.hanging, self.disks, self.has_quorum = [], [], set(), {}, True
-        self.loops = {}
+        self.loops, self.endpoints = {}, {}
         self.loop = AlertLoop(store, self.clock, os.urandom, lambda: self.disks, dict, dict, self.loops)
         self.delivery = AlertDelivery(store, self.clock, self, self._read_barrier, self.loops)
         self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.delivery.last_outcome)
 
-    async def send(self, url, message):
+    async def send(self, endpoint, message):
+        url = endpoint.url
+        self.endpoints[url] = endpoint
         self.attempts.append((self.clock.monotonic(), url, message and json.loads(message.body)))
         if url in self.hanging:
             await asyncio.Event().wait()
         if self.failures:
             raise self.failures.pop(0)
+        return "HTTP status 200"
 
     async def _read_barrier(self):
         if not self.has_quorum:
@@ -62,8 +65,8 @@ class Rig:
     def sent(self, field="status", url=URL):
         return [body[field] for _, to, body in self.attempts if to == url]
 
-    async def add(self, url=URL, kind="json", name=""):
-        request = pb.AddReceiverRequest(request_id=os.urandom(8).hex(), url=url, kind=kind, name=name)
+    async def add(self, url=URL, kind="json", name="", **options):
+        request = pb.AddReceiverRequest(request_id=os.urandom(8).hex(), url=url, kind=kind, name=name, **options)
         return (await self.api.AddReceiver(request, None)).name
 
     async def status(self):

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from swarmpy.manager.alerts.messages import WebhookMessage
-from swarmpy.manager.alerts.webhook import HttpWebhookSender, WebhookDeliveryError
+from swarmpy.manager.alerts.webhook import HttpWebhookSender, WebhookDeliveryError, WebhookEndpoint
 from tests.support.webhook_server import webhook_server
 
 MESSAGE = WebhookMessage("m1", b'{"a": 1}')
@@ -16,7 +16,7 @@ MESSAGE = WebhookMessage("m1", b'{"a": 1}')
 
 async def failure(url, sender=None):
     with pytest.raises(WebhookDeliveryError) as caught:
-        await (sender or HttpWebhookSender({})).send(url, MESSAGE)
+        await (sender or HttpWebhookSender({})).send(WebhookEndpoint(url), MESSAGE)
     assert "127.0.0.1" not in caught.value.reason
     assert "token" not in caught.value.reason
     return caught.value
@@ -24,8 +24,8 @@ async def failure(url, sender=None):
 
 async def test_a_message_is_posted_with_its_id_and_a_heartbeat_is_a_get():
     async with webhook_server() as server:
-        await HttpWebhookSender({}).send(f"{server.url}/hook?sig=a%2Fb", MESSAGE)
-        await HttpWebhookSender({}).send(f"{server.url}/204", None)
+        await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/hook?sig=a%2Fb"), MESSAGE)
+        await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/204"), None)
     (post, body), (get, _) = server.requests
     assert (post.method, post.raw_path, body) == ("POST", "/hook?sig=a%2Fb", {"a": 1})
     assert (post.headers["Idempotency-Key"], get.method) == ("m1", "GET")
@@ -42,9 +42,9 @@ async def test_any_status_but_2xx_is_a_failure(status, is_permanent):
 @pytest.mark.parametrize("body", ["OK (not found)", "OK (rate limited)", '{"ok":false,"msg":"token"}'])
 async def test_a_heartbeat_that_the_monitor_ignores_is_a_failure(body):
     async with webhook_server() as server:
-        await HttpWebhookSender({}).send(f"{server.url}/?body=OK{'.' * 1000}", None)
+        await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/?body=OK{'.' * 1000}"), None)
         with pytest.raises(WebhookDeliveryError, match=r"^the monitor ignored the heartbeat \([a-z ]+\)$"):
-            await HttpWebhookSender({}).send(f"{server.url}/?body={quote(body)}", None)
+            await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/?body={quote(body)}"), None)
 
 
 @pytest.mark.parametrize(("header", "delay_s"), [("30", 30), ("soon", 0)])
@@ -68,3 +68,16 @@ async def test_a_failed_import_is_a_delivery_failure_and_does_not_stop_the_leade
             patch.setitem(sys.modules, "aiohttp", None)
             error = await failure(f"{server.url}/token")
     assert error.reason.startswith("the manager cannot load aiohttp")
+
+
+async def test_headers_are_sent_and_a_reply_is_quoted_without_them():
+    headers = {"Authorization": "Bearer hunter2-hunter2", "content-type": "application/vnd+json"}
+    echo = quote("\x1b[1mno such key hunter2-hunter2\nat /400/secret-path")
+    async with webhook_server() as server:
+        sender = HttpWebhookSender({})
+        assert await sender.send(WebhookEndpoint(f"{server.url}/?body=ok"), MESSAGE) == "HTTP status 200: ok"
+        with pytest.raises(WebhookDeliveryError) as caught:
+            await sender.send(WebhookEndpoint(f"{server.url}/400/secret-path?body={echo}", headers), MESSAGE)
+    assert (caught.value.reason, caught.value.body) == ("HTTP status 400", "no such key <hidden> at /400/<hidden>")
+    request, _ = server.requests[-1]
+    assert {name: request.headers.getall(name) for name in headers} == {k: [v] for k, v in headers.items()}

@@ -10,7 +10,10 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import events_pb2 as pb
 from swarmpy.manager.api.event_history import MAX_EVENTS, MAX_EVENTS_PER_SOURCE, EventHistory
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.api.ready_events import CONFIRM_AFTER_S
+from swarmpy.manager.store.tables import ALERTS, NODES, SERVICES, TASKS
+from swarmpy.model.alerts import Alert
+from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.job import Run
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, UpdateStatus
@@ -142,3 +145,37 @@ async def test_a_stream_resumes_at_a_revision_and_reports_falling_behind() -> No
             assert await actions() == ["gap"]
             await change(store, TASKS, RUNNING, state=TaskState.FAILED)
             assert await actions() == ["fail"]
+
+
+async def test_a_task_that_fails_at_once_has_no_ready_event() -> None:
+    starting = replace(RUNNING, state=TaskState.STARTING, ready=False)
+    async with running_store() as store, recording(store) as listed, asyncio.TaskGroup() as group:
+        clock, followed = FakeClock(), []
+        stream = EventHistory(store, clock, settle).FollowDetailedEvents(pb.FollowDetailedEventsRequest(), None)
+
+        async def follow():
+            async for response in stream:
+                followed.extend((event.id, event.action) for event in response.events)
+
+        follower = group.create_task(follow())
+        await settle()
+        for task_id in ("crashes", "lasts"):
+            await change(store, TASKS, replace(starting, id=task_id), state=TaskState.RUNNING, ready=True)
+        await put(store, TASKS, replace(starting, id="crashes", state=TaskState.FAILED, exit_code=1))
+        await clock.advance(CONFIRM_AFTER_S)
+        follower.cancel()
+        assert followed == [("crashes", "fail"), ("lasts", "ready")]
+        events = (await listed(detailed=True)).events
+        assert sorted((event.id, event.action) for event in events if event.kind == "task") == followed
+
+
+async def test_an_alert_is_one_event_however_many_receivers_get_it() -> None:
+    issue = ClusterIssue(key="k", severity="warning", kind="service", object_id="s", name="web", summary="it is bad")
+    alerts = [Alert(id=name, receiver_id=name, issue=issue, started_at=1.0) for name in ("a", "b")]
+    async with running_store() as store, recording(store) as listed:
+        await store.update_each(alerts, lambda tx, alert: tx.create(ALERTS, alert))
+        await store.update_each(
+            list(store.view().all(ALERTS)), lambda tx, one: tx.update(ALERTS, replace(one, end_revision=1, ended_at=2))
+        )
+        events = [event for event in (await listed(detailed=True)).events if event.kind == "service"]
+    assert [(event.id, event.action) for event in events] == [("s", "alert: firing"), ("s", "alert: resolved")]

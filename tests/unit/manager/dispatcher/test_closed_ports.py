@@ -21,7 +21,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from tests.support.clock import settle
+from tests.support.clock import FakeClock, settle
 from tests.support.dispatcher_harness import run_dispatcher
 from tests.support.store import put, running_store
 
@@ -54,7 +54,7 @@ async def test_closed_ports_are_stored_only_at_their_feature_level(level, stored
     async with running_store() as store, asyncio.TaskGroup() as group:
         await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
         await put(store, TASKS, replace(STARTING, state=TaskState.STARTING, closed_ports=()))
-        writer = TaskStatusWriter(store)
+        writer = TaskStatusWriter(store, FakeClock())
         await writer.put(TaskStatusBatch("n", (TaskStatusReport("a", STARTING.status),), lambda: None))
         running = group.create_task(writer.run())
         await settle()

@@ -10,7 +10,7 @@ from swarmpy.manager.dispatcher import statuses
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
-from tests.support.clock import settle
+from tests.support.clock import FakeClock, settle
 from tests.support.store import running_store
 
 
@@ -23,7 +23,7 @@ async def test_full_queue_applies_backpressure_to_workers(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(statuses, "MAX_QUEUED_BYTES", 2 * batch("a").size_bytes)
     async with running_store() as store, asyncio.TaskGroup() as group:
-        writer = TaskStatusWriter(store)
+        writer = TaskStatusWriter(store, FakeClock())
         await writer.put(batch("a"))
         await writer.put(batch("b"))
         third = group.create_task(writer.put(batch("c")))

@@ -24,6 +24,8 @@ from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.task.journal import TaskRecord
+from swarmpy.worker.task.oom_watcher import INTERVAL_S, watch_oom_kills
+from swarmpy.worker.task.operations import OOM_BLAME_S
 from swarmpy.worker.task.runner import TaskEvents, TaskRunner
 from tests.support.clock import FakeClock, settle
 from tests.support.dispatcher import service_version
@@ -431,3 +433,32 @@ async def test_a_task_that_writes_data_waits_for_its_stopping_predecessor(harnes
     harness.executor.exit("old", 0)
     await harness.clock.advance(1)
     assert harness.status("new").state is TaskState.RUNNING
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "kills_at_exit", "is_blamed"), [(1, 2, True), (OOM_BLAME_S, 2, False), (OOM_BLAME_S, 3, True)]
+)
+async def test_an_oom_kill_of_a_child_is_reported_and_explains_only_a_prompt_exit(
+    harness: RunnerHarness, delay_s: float, kills_at_exit: int, is_blamed: bool
+) -> None:
+    await harness.put(assignment())
+    harness.runner.report_oom_kills(lambda _: 2)
+    assert (harness.status().oom_kills, harness.status().ready) == (2, True)
+    await harness.clock.advance(delay_s)
+    harness.executor.exit("a", 1, oom_limit_bytes=1 << 20, oom_kills=kills_at_exit)
+    await settle()
+    assert (harness.status().error.startswith("out of memory"), harness.status().oom_kills) == (
+        is_blamed,
+        kills_at_exit,
+    )
+
+
+async def test_tasks_are_scanned_only_after_an_oom_kill_on_the_machine() -> None:
+    clock, scans, totals = FakeClock(), [], iter([5, 5, 5, 5, 6, 6, 6, None])
+    async with asyncio.TaskGroup() as group:
+        watcher = group.create_task(watch_oom_kills(clock, lambda: scans.append(clock.monotonic()), totals.__next__))
+        started_s = clock.monotonic()
+        await settle()
+        await clock.advance(8 * INTERVAL_S)
+        watcher.cancel()
+    assert [(at - started_s) / INTERVAL_S for at in scans] == [1, 2, 5, 6, 8]

@@ -1,0 +1,65 @@
+"""The link between a node that is away and the services that it affects. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.policy.volume_affinity import affinity_of
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import is_hook_job
+from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service
+from swarmpy.model.states import Availability, NodeState, TaskState
+from swarmpy.model.task import Task
+from swarmpy.model.wishes import explain_placement_mismatch
+
+MAX_AFFECTED_SERVICES: Final = 500
+
+
+def services_on(view: StoreView, node: Node) -> list[Service]:
+    """Return the services with a task that the node has not reported as stopped, whether or not it was replaced."""
+    ids = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.occupies_node}
+    return [service for one in ids if (service := view.get(SERVICES, one)) and not is_hook_job(service.name)]
+
+
+def with_services(issue: ClusterIssue, services: Collection[Service]) -> ClusterIssue:
+    """Return a down node's issue with the names of the affected services."""
+    return replace(issue, services=tuple(sorted({service.name for service in services})[:MAX_AFFECTED_SERVICES]))
+
+
+def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | None:
+    """Return the node, down or not active, whose return would let a stuck task run; None if it has another problem."""
+    if task.node_id:
+        node = view.get(NODES, task.node_id)
+        is_lost = node is not None and node.state is NodeState.DOWN and task.occupies_node
+        return node if is_lost else None
+    if task.state is not TaskState.PENDING:
+        return None
+    with_data = (view.get(NODES, claim.node_id) for claim in affinity_of(view, task).binding)
+    if node := next((one for one in with_data if one is not None and _is_away(one)), None):
+        return node
+    if eligible := only_eligible_nodes(view, service):
+        return eligible[0]
+    earlier = [one for one in view.find(TASKS, "place", task.place_key) if one.node_id]
+    last = max(earlier, key=lambda one: one.created_at, default=None)
+    return None if last is None else find_awaited_node(view, service, last)  # no other node has the capacity
+
+
+def only_eligible_nodes(view: StoreView, service: Service) -> list[Node]:
+    """Return the nodes that meet a service's constraints, by name, if none of them takes tasks now."""
+    eligible = []
+    for node in view.all(NODES):
+        if explain_placement_mismatch(service.spec.task.placement, node) is None:
+            if not _is_away(node):
+                return []
+            eligible.append(node)
+    return sorted(eligible, key=lambda node: (node.state is not NodeState.DOWN, node.name))
+
+
+def _is_away(node: Node) -> bool:
+    return node.state is NodeState.DOWN or node.spec.availability is not Availability.ACTIVE

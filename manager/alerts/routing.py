@@ -1,0 +1,68 @@
+"""Which issues are muted, and which of the others a receiver is sent. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.manager.alerts.issues import DetectedIssues
+from swarmpy.manager.alerts.outages import with_services
+from swarmpy.manager.store.tables import ALERT_MUTES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.alerts import Alert, AlertReceiver, MuteKind, mute_id
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.node import Node
+
+
+def apply_mutes(view: StoreView, findings: DetectedIssues, now: float) -> list[ClusterIssue]:
+    """Return the issues, each with the end of the longest mute that covers it."""
+    if not len(view.all(ALERT_MUTES)):
+        return findings.issues
+    return [
+        replace(issue, muted_until=_muted_until(view, issue, findings.awaited_nodes.get(issue.key), now))
+        for issue in findings.issues
+    ]
+
+
+def _muted_until(view: StoreView, issue: ClusterIssue, awaited: Node | None, now: float) -> float:
+    targets = [(MuteKind.CLUSTER, "")]
+    if issue.kind == "service":
+        targets += [(MuteKind.STACK, issue.stack), (MuteKind.SERVICE, issue.name)]
+    elif issue.kind == "node" and issue.condition != Condition.CONTROL_LOOP_FAILED:  # that one is about any leader
+        targets.append((MuteKind.NODE, issue.name))
+    if awaited is not None:
+        targets.append((MuteKind.NODE, awaited.name))
+    mutes = filter(None, (view.get(ALERT_MUTES, mute_id(kind, name)) for kind, name in targets))
+    # A service's name can be reused in another stack, over which the author of the mute has no say.
+    ends = (mute.expires_at for mute in mutes if mute.kind is not MuteKind.SERVICE or mute.stack == issue.stack)
+    return max((end for end in ends if end > now), default=0.0)
+
+
+def issues_for(
+    receiver: AlertReceiver, due: Sequence[ClusterIssue], findings: DetectedIssues, alerts: Collection[Alert]
+) -> Iterator[ClusterIssue]:
+    """Yield the due issues that a receiver with these alerts should be told about.
+
+    A service that waits for a node is left out if the receiver's alert about that node already says as much.
+    """
+    wanted = [one for issue in due if not issue.muted_until and (one := _limit_to(receiver, issue, findings))]
+    told = {issue.key: issue for issue in (*wanted, *(alert.issue for alert in alerts if alert.is_firing))}
+    return (issue for issue in wanted if not _is_covered(issue, findings.awaited_nodes.get(issue.key), told))
+
+
+def _limit_to(receiver: AlertReceiver, issue: ClusterIssue, findings: DetectedIssues) -> ClusterIssue | None:
+    """Return an issue as far as it concerns a receiver, or None if it does not."""
+    if receiver.severities and issue.severity not in receiver.severities:
+        return None
+    if issue.condition == Condition.NODE_DOWN:
+        services = [service for service in findings.outages[issue.object_id] if receiver.covers(service.stack)]
+        return with_services(issue, services) if services or not receiver.stacks else None
+    return issue if not receiver.stacks or (issue.kind == "service" and receiver.covers(issue.stack)) else None
+
+
+def _is_covered(issue: ClusterIssue, awaited: Node | None, told: Mapping[str, ClusterIssue]) -> bool:
+    outage = None if awaited is None else told.get(issue_key(Condition.NODE_DOWN, awaited.id))
+    return (
+        outage is not None and issue.name in outage.services and outage.severity in (Severity.CRITICAL, issue.severity)
+    )

@@ -1,0 +1,67 @@
+"""Masks a service's environment values and secrets in its tasks' output, before a quote of that output is stored.
+
+Viewers, events and webhooks get such quotes, but may not read the values. The leader masks them rather than the worker,
+so that reports from workers of older releases are covered.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.legacy_messages import UNHEALTHY_PREFIX
+from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.model.masking import HIDDEN, ValueMasker
+from swarmpy.model.payloads import split_payload_id
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task, TaskStatus
+from swarmpy.reasons import Reason
+from swarmpy.security import sealing
+
+
+class QuoteMasker:
+    """Masks the output of tasks. It remembers the decrypted values, so use one for a single batch of writes."""
+
+    def __init__(self) -> None:
+        self._by_version: dict[str, ValueMasker | None] = {}
+
+    def mask(self, view: StoreView, task: Task, output: str) -> str:
+        """Return a line of a task's output without its values, or only `HIDDEN` if those can no longer be read."""
+        if not output:
+            return output
+        if task.service_version_id not in self._by_version:
+            self._by_version[task.service_version_id] = _read_values(view, task.service_version_id)
+        masker = self._by_version[task.service_version_id]
+        return HIDDEN if masker is None else masker.mask(output)
+
+    def mask_status(self, view: StoreView, task: Task, status: TaskStatus) -> TaskStatus:
+        """Return a status with the output of the task's program and of its checks masked."""
+        has_exited = status.exit_code is not None and status.reason != Reason.OUT_OF_MEMORY
+        if status.error and (has_exited or status.reason == Reason.UNHEALTHY):
+            outcome, separator, output = status.error.partition(": ")
+            status = replace(status, error=outcome + separator + self.mask(view, task, output))
+        # Before that, the text is a node's own error; while ports are closed, it only names them.
+        if status.not_ready_reason and status.state is TaskState.RUNNING and not status.closed_ports:
+            prefix = UNHEALTHY_PREFIX if status.not_ready_reason.startswith(UNHEALTHY_PREFIX) else ""
+            output = status.not_ready_reason.removeprefix(prefix)
+            status = replace(status, not_ready_reason=prefix + self.mask(view, task, output))
+        return status
+
+
+def _read_values(view: StoreView, version_id: str) -> ValueMasker | None:
+    version = view.get(SERVICE_VERSIONS, version_id)
+    if version is None:
+        return None
+    container = version.task.container
+    values = [entry.partition("=")[2] for entry in container.env]
+    for reference in container.secrets:
+        if (data := _read_secret(view, reference.payload)) is None:
+            return None
+        values.append(data.decode(errors="replace"))
+    return ValueMasker(values)
+
+
+def _read_secret(view: StoreView, payload: str) -> bytes | None:
+    secret, former = view.get(SECRETS, split_payload_id(payload)[0]), view.get(PAYLOADS, payload)
+    sealed = secret.spec.data if secret is not None and secret.payload == payload else former and former.data
+    return sealing.unseal(get_cluster(view).data_key, payload, sealed) if sealed else None

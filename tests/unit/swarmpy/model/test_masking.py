@@ -1,0 +1,37 @@
+"""Tests of the removal of passwords from quoted text."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from swarmpy.model.masking import ValueMasker
+from swarmpy.model.task import sanitize_text
+
+
+@pytest.mark.parametrize(
+    ("values", "text", "masked"),
+    [
+        (["topsecret"], "cannot connect as blog:topsecret", "cannot connect as blog:<hidden>"),
+        (["postgres://app:s3%2Fcret@db/app"], 'bad password "s3/cret"', 'bad password "<hidden>"'),
+        (["user=app\nkey=0123abcd\n"], "key 0123abcd is invalid", "key <hidden> is invalid"),
+        (['{"key":"0123abcd"}'], "key 0123abcd is invalid", "key <hidden> is invalid"),
+        (["correct horse"], "token=correct ho", "token=<hidden>"),
+        (["correct horse"], "token=corre ...", "token=<hidden> ..."),
+        (["correct horse"], "GET /?key=correct%20horse failed", "GET /?key=<hidden> failed"),
+        (['a"b\\c'], '{"password": "a\\"b\\\\c"}', '{"password": "<hidden>"}'),
+        (["s3cret-{{.Task.Slot}}"], "s3cret-1 failed", "<hidden>1 failed"),
+        (["abcdef", "defghi", "hidden"], "x abcdefghi y", "x <hidden> y"),
+        (["1", ""], "1 of 10 on 10.0.0.1 failed: 1.", "<hidden> of 10 on 10.0.0.1 failed: <hidden>."),
+        (["production"], "no such product found", "no such product found"),
+    ],
+)
+def test_values_and_their_parts_are_masked(values, text, masked):
+    assert ValueMasker(values).mask(text) == masked
+
+
+@given(st.text("xyz \n=:", max_size=20), st.text("xyz ", max_size=8), st.text("xyz ", max_size=8))
+def test_no_value_remains(middle, before, after):
+    value = f"xy{middle}yz"
+    assert sanitize_text(value) not in ValueMasker([value]).mask(sanitize_text(before + value + after))
