@@ -219,7 +219,7 @@ class Team(Swarm):
                 with suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call has ended, which `read` reports
                     await call.write(request.SerializeToString())
                     await call.done_writing()
-            responses = 2 if method.name == "Logs" else 1  # its first is only a greeting
+            responses = 2 if method.name in ("Logs", "SearchLogs") else 1  # the first is only a greeting
             for _ in range(responses):
                 await call.read()
         except grpc.RpcError as error:
@@ -429,7 +429,7 @@ async def test_a_team_member_from_creation_to_removal(team):
     assert await anna("whoami --format {{.User}}") == (0, "anna")
     assert await anna("token ls --format {{.Name}}/{{.User}}") == (0, "laptop/anna")
     status, text = await anna("service logs shop_web")
-    assert (status, "anna may not read logs: that needs the operator role" in text) == (1, True)
+    assert (status, "anna may not read logs: that needs the log-reader role" in text) == (1, True)
     assert await admin("user grant --role operator --stack shop anna") == "viewer on shop,wiki; operator on shop"
     assert await anna("service logs --raw shop_web") == (0, "hello shop")
     assert await admin("user revoke --stack shop anna") == "viewer on wiki"

@@ -138,6 +138,7 @@ NEEDS: Final = {
     "redis-server": _apt("redis-server", "redis-server", "redis-cli"),
     "restic": Need(Source.CONDA, "restic", ("restic",)),  # Debian 12 has 0.14
     "rsync": _apt("rsync", "rsync"),
+    "rsyslogd": _apt("rsyslog", "rsyslogd"),
     "runc": _apt("runc", "runc"),
     "sshd": _apt("openssh-server", "sshd", "ssh", "ssh-keygen"),
     "sysctl": _apt("procps", "sysctl"),
