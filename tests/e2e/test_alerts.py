@@ -103,6 +103,10 @@ async def test_killed_children_alert_and_crashes_are_counted_and_masked():
         assert "(2 restarts)" in (await cli("service", "ls")).out
         events = (await cli("events", "--since", "1m", "--until", "0s")).out
         assert all(text in events for text in (" task oom ", " alert: firing ", "no login as <hidden> with <hidden>"))
-        shown = events + (await cli("service", "ps", "--no-trunc", "db")).out + (await cli("alert", "issues")).out
+        shown = (
+            events
+            + (await cli("service", "ps", "--format", "{{.Error}}", "db")).out
+            + (await cli("alert", "issues")).out
+        )
         shown += (await cli("alert", "ls")).out
         assert not any(text in shown for text in ("topsecret", "s3cret", "hunter2"))

@@ -27,6 +27,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.methods import forwarded_methods
 from swarmpy.model.access import Role
 from swarmpy.model.access_spec import AccessSpec
+from swarmpy.model.alerts import MuteKind
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.release_status import ReleaseAction
@@ -82,6 +83,7 @@ CLUSTER_CALLS = {
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
     "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages",
+    OPERATOR: "Unmute",
     DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""
@@ -109,7 +111,6 @@ OBJECT_CALLS = {
     "AcknowledgeData": (OPERATOR, by_ref("idle")),
     "RunBackups": (OPERATOR, lambda t: {"ref": t.name("idle"), "work": "backup"}),
     "Mute": (OPERATOR, lambda t: {"kind": "service", "name": t.name("idle"), "duration_s": 60}),
-    "Unmute": (OPERATOR, lambda t: {"kind": "service", "name": t.name("idle")}),
     "RollbackService": (
         OPERATOR,
         lambda t: {"service_id": t.service.id, "version": t.service.version, "to_spec_version": 1},
@@ -309,6 +310,26 @@ async def test_lists_have_only_visible_stacks(team):
     finally:
         for name in STACKS:
             await team.client.services.remove(f"{name}_routed")
+
+
+async def test_operators_mute_only_their_stacks(team):
+    for name in (VIEWED, HIDDEN):
+        await team.client.alerts.mute(MuteKind.STACK, name, 60)
+    async with team.connect(team.tokens[OPERATOR]) as client:
+        assert (await client.alerts.mute(MuteKind.STACK, OWN, 60)).created_by == "token:operator"
+        assert {one.name for one in await client.alerts.mutes() if one.kind is MuteKind.STACK} == {OWN, VIEWED}
+        await client.alerts.unmute(MuteKind.STACK, OWN)
+        for kind, name, code in (
+            (MuteKind.CLUSTER, "", Code.PERMISSION_DENIED),
+            (MuteKind.NODE, team.worker.name, Code.PERMISSION_DENIED),
+            (MuteKind.STACK, VIEWED, Code.PERMISSION_DENIED),
+            (MuteKind.STACK, HIDDEN, Code.NOT_FOUND),
+        ):
+            await team.client.alerts.mute(kind, name, 60)
+            for call in (client.alerts.mute(kind, name, 60), client.alerts.unmute(kind, name)):
+                with pytest.raises(SwarmError) as caught:
+                    await call
+                assert caught.value.code is code
 
 
 async def test_revoking_a_token_ends_its_logs_and_exec_session(team):

@@ -35,12 +35,12 @@ class WebhookServer:
 
 
 @asynccontextmanager
-async def webhook_server() -> AsyncIterator[WebhookServer]:
+async def webhook_server(tls=None) -> AsyncIterator[WebhookServer]:
     server = WebhookServer()
     runner = web.ServerRunner(web.Server(server.handle, access_log=None))
     await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    server.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+    await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
+    server.url = f"{'https' if tls else 'http'}://127.0.0.1:{runner.addresses[0][1]}"
     try:
         yield server
     finally:
