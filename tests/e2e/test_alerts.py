@@ -67,7 +67,8 @@ async def test_a_failed_job_is_reported_once_across_a_leader_change(tmp_path):
 
 async def test_commands_of_the_manual_succeed(tmp_path):
     async with webhook_server() as server, Cluster() as cluster:
-        for name in ("slack", "heartbeat"):
+        (tmp_path / "headers.txt").write_text("Authorization: Bearer token\n")
+        for name in ("slack", "heartbeat", "pager", "shop"):
             (tmp_path / f"{name}-url.txt").write_text(f"{server.url}/{name}\n")
         for command in commands("docs/alerts.md"):
             await cluster.manager.cli(*(word.replace("@", f"@{tmp_path}/") for word in shlex.split(command.text)[1:]))
