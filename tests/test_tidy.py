@@ -28,6 +28,7 @@ LAYERS: Final = {
     "swarmpy": (
         ("dashboard", "gateway"),  # the CLI loads the dashboard's command by name
         ("cli", "engine_api"),
+        ("shipping",),
         ("adoption", "buildkit", "provision", "stack"),
         ("build", "restic", "snapshot"),
         ("client",),
@@ -71,6 +72,8 @@ PURE: Final = (
     "swarmpy/dashboard/status.py",
     "swarmpy/docker_json",
     "swarmpy/provision/checks.py",
+    "swarmpy/shipping/images.py",
+    "swarmpy/shipping/platforms.py",
     "swarmpy/spec_diff",
     "swarmpy/template",
     "swarmpy/restic/errors.py",

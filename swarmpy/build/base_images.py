@@ -8,7 +8,7 @@ import json
 import tarfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.export import add_file
@@ -26,6 +26,14 @@ CredentialsProvider = Callable[[str], Awaitable["RegistryAuth | None"]]
 """Returns the credentials for the registry of an image."""
 _MANIFEST: Final = "manifest.json"
 _EPOCH: Final = "1970-01-01T00:00:00Z"
+
+
+class BaseImages(Protocol):
+    """A source of the base images of one build."""
+
+    have_triggers: bool
+
+    async def provide(self, name: str, platform: str, alias: str = "") -> None: ...
 
 
 class BaseImageProvider:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.build.base_images import BaseImageProvider, find_local_image
+from swarmpy.build.base_images import BaseImageProvider, BaseImages, find_local_image
 from swarmpy.build.base_images import CredentialsProvider as CredentialsProvider
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.context import parse_patterns
@@ -43,6 +43,7 @@ class BuildSpec:
     """The inputs and options of a build.
 
     Attributes:
+        context: a directory or a URL.
         file: the Dockerfile; empty for the default in the context.
         contexts: additional build contexts by name, as directories or `docker-image://NAME`.
         arguments: the values of ARGs.
@@ -51,7 +52,7 @@ class BuildSpec:
         output: where buildah writes the resulting files (`type=local,dest=PATH`); empty to import an image instead.
     """
 
-    context: Path
+    context: Path | str
     names: Sequence[Reference] = ()
     file: str = ""
     contexts: Mapping[str, str] = field(default_factory=dict)
@@ -87,14 +88,10 @@ async def build(
     platform = _parse_target_platform(spec.platform)
     with tempfile.TemporaryDirectory(prefix="swarmpy-build-", dir=temp_dir) as temporary:
         directory = Path(temporary)
-        id_file = directory / "id"
-        spec = await asyncio.to_thread(_with_ignore_file, spec, directory)
         bases = BaseImageProvider(client, buildah, credentials, directory, refresh=spec.refresh)
-        spec, has_all = await _provide_bases(spec, platform, bases, directory)
-        await buildah.run("build", *_build_arguments(spec, first_name, platform, id_file, may_pull=not has_all))
+        built = await run_build(buildah, spec, bases, directory)
         if spec.output:
             return ""
-        built = (await asyncio.to_thread(id_file.read_text, encoding="ascii")).strip().removeprefix("sha256:")
         # The previous build under this name has the layers that buildah took from its cache.
         previous = await find_local_image(client, first_name, str(platform)) if first_name else None
         stored = _describe_layers([*(previous.layers if previous else ()), *bases.layers])
@@ -108,6 +105,18 @@ async def build(
     for extra_name in spec.names[1:]:
         await client.images.tag(first_name, str(extra_name))
     return (await client.images.get(first_name or loaded[0])).image.id
+
+
+async def run_build(buildah: Buildah, spec: BuildSpec, bases: BaseImages, directory: Path) -> str:
+    """Build an image in buildah's storage, and return its ID there; an empty string if `spec.output` is set."""
+    first_name = str(spec.names[0]) if spec.names else ""
+    platform, id_file = _parse_target_platform(spec.platform), directory / "id"
+    spec = await asyncio.to_thread(_with_ignore_file, spec, directory)
+    spec, has_all = await _provide_bases(spec, platform, bases, directory)
+    await buildah.run("build", *_build_arguments(spec, first_name, platform, id_file, may_pull=not has_all))
+    if spec.output:
+        return ""
+    return (await asyncio.to_thread(id_file.read_text, encoding="ascii")).strip().removeprefix("sha256:")
 
 
 async def _load(
@@ -170,11 +179,11 @@ def _parse_target_platform(text: str) -> Platform:
 def _find_dockerfile(spec: BuildSpec) -> Path | None:
     """Return the file that buildah will read; None if that is standard input or does not exist."""
     names = (spec.file,) if spec.file else ("Containerfile", "Dockerfile")
-    return next((path for name in names if (path := spec.context / name).is_file()), None)
+    return next((path for name in names if (path := Path(spec.context, name)).is_file()), None)
 
 
 async def _provide_bases(
-    spec: BuildSpec, platform: Platform, bases: BaseImageProvider, directory: Path
+    spec: BuildSpec, platform: Platform, bases: BaseImages, directory: Path
 ) -> tuple[BuildSpec, bool]:
     """Supply the base images to buildah; return the `BuildSpec` to use, and whether all needed images are known."""
     file = await asyncio.to_thread(_find_dockerfile, spec)
@@ -215,7 +224,9 @@ def _with_ignore_file(spec: BuildSpec, directory: Path) -> BuildSpec:
         return spec
     file = _find_dockerfile(spec)
     siblings = [file.with_name(file.name + suffix) for suffix in _IGNORE_NAMES] if file else []
-    found = next((path for path in (*siblings, *(spec.context / n for n in _IGNORE_NAMES)) if path.is_file()), None)
+    found = next(
+        (path for path in (*siblings, *(Path(spec.context, n) for n in _IGNORE_NAMES)) if path.is_file()), None
+    )
     if found is None:
         return spec
     copy = directory / "ignore"

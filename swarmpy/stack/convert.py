@@ -35,6 +35,7 @@ from swarmpy.model.validate import validate_service
 from swarmpy.spec_diff.compose_keys import compose_key
 from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack import values
+from swarmpy.stack.builds import ComposeBuild, StackImage, group_builds, has_build, parse_builds, without_build_secrets
 from swarmpy.stack.configs_secrets import DATA_KINDS, StackConfigOrSecret, parse_data_declarations
 from swarmpy.stack.dependencies import convert_to_jobs, validate_dependencies
 from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
@@ -76,6 +77,7 @@ class ConvertedStack:
     """A converted stack: its services (which refer to networks by name), networks, secrets and configs.
 
     `remarks` are warnings, with file and line, about keys that behave differently than in `docker compose up`.
+    The services of `images` have the image that the file names, or none, until a deploy sets it.
     """
 
     services: list[StackService]
@@ -83,6 +85,7 @@ class ConvertedStack:
     data: tuple[StackConfigOrSecret, ...] = ()
     remarks: tuple[str, ...] = ()
     ambiguous_volumes: tuple[AmbiguousVolume, ...] = ()
+    images: tuple[StackImage, ...] = ()
 
 
 def convert(
@@ -95,6 +98,7 @@ def convert(
     strict: bool = False,
     compose_volumes: Mapping[str, YamlNode] | None = None,
     shell: Mapping[str, str] | None = None,
+    build: bool = False,
 ) -> ConvertedStack:
     """Convert a merged Compose document to the specs of the stack named `stack`.
 
@@ -105,20 +109,18 @@ def convert(
         strict: treat warnings as errors.
         compose_volumes: repeated volume declarations as Compose would merge them.
         shell: the caller's environment, if `environ` also holds the variables of `.env`.
+        build: the images will be built, so errors in `build` sections count.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
     """
-    if not _STACK_NAME.fullmatch(stack) or len(stack) > 63:
-        raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63')
+    check_stack_name(stack)
     diagnostics = StackDiagnostics(chain(found, check_schema(document), unquoted_number_warnings(document)))
     diagnostics.raise_if_structural()
     services = child_mapping(document.mapping, "services")
-    if not services and not any(child_mapping(document.mapping, kind.key) for kind in DATA_KINDS):
-        if not diagnostics.has_error_at("services"):
-            diagnostics.error(document, "", _no_services_message(document))
-        diagnostics.raise_if_any()
-    services = convert_to_jobs(services, diagnostics)
+    _check_not_empty(document, diagnostics)
+    builds = _parse_builds(document, directory, environ, diagnostics, build=build)
+    document, services = without_build_secrets(document), convert_to_jobs(services, diagnostics)
     runtime = _parse_runtime(document, Runtime.CONTAINER, "", diagnostics)
     networks = parse_networks(document, stack, diagnostics)
     data = {
@@ -140,8 +142,44 @@ def convert(
     diagnostics.raise_if_any()
     attached_networks = used_networks(networks.values(), (s.spec.task.networks for s in converted))
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
-    required_data = _required_data(data, specs.values())
-    return ConvertedStack(converted, attached_networks, required_data, format_warnings(diagnostics.warnings), ambiguous)
+    required_data, remarks = _required_data(data, specs.values()), format_warnings(diagnostics.warnings)
+    return ConvertedStack(
+        converted, attached_networks, required_data, remarks, ambiguous, group_builds(builds, converted)
+    )
+
+
+def check_stack_name(stack: str) -> None:
+    if not _STACK_NAME.fullmatch(stack) or len(stack) > 63:
+        raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63')
+
+
+def _check_not_empty(document: YamlNode, diagnostics: StackDiagnostics) -> None:
+    if not any(child_mapping(document.mapping, key) for key in ("services", *(kind.key for kind in DATA_KINDS))):
+        if not diagnostics.has_error_at("services"):
+            diagnostics.error(document, "", _no_services_message(document))
+        diagnostics.raise_if_any()
+
+
+def _parse_builds(
+    document: YamlNode, directory: Path, environ: Mapping[str, str], diagnostics: StackDiagnostics, *, build: bool
+) -> dict[str, ComposeBuild]:
+    """Parse the `build` sections. Without `build` they only show who shares an image, and their errors do not count."""
+    if build:
+        return parse_builds(document, directory, environ, diagnostics)
+    for name, node in child_mapping(document.mapping, "services").items():
+        if has_build(node) and "image" in node.mapping:
+            diagnostics.warn(node.mapping["build"], f"services.{name}.build", "is ignored: add --build to build it")
+    return parse_builds(document, directory, environ, _DiscardedDiagnostics())
+
+
+class _DiscardedDiagnostics(StackDiagnostics):
+    """Records no errors, so that not even their number can stop a deploy."""
+
+    def extend(self, found: Iterable[StackDiagnostic]) -> None:
+        pass
+
+    def error(self, node: YamlNode, path: str, message: str) -> None:
+        pass
 
 
 def _required_data(
@@ -293,12 +331,10 @@ def _convert_task(
             diagnostics.error(keys["image"], f"{path}.image", "a process service has no image: remove it")
         if not container.command and not container.args:
             diagnostics.error(node, path, "a process service needs a command")
-    elif not container.image and not diagnostics.has_error_at(f"{path}.image"):
-        needs = (
-            "it needs an image: build and push one first, and set it with image"
-            if "build" in keys
-            else "it needs an image, or `x-swarmpy: {runtime: process}` to run plain processes"
-        )
+        if has_build(node):
+            diagnostics.warn(keys["build"], f"{path}.build", "is ignored: a process service has no image")
+    elif not container.image and not has_build(node) and not diagnostics.has_error_at(f"{path}.image"):
+        needs = "it needs an image, or `x-swarmpy: {runtime: process}` to run plain processes"
         diagnostics.error(node, path, needs)
     networks = parse_attachments(node, path, runtime, context.networks, diagnostics)
     if isinstance((named := keys.get("networks", node)).value, dict) and named is not node:

@@ -77,9 +77,12 @@ class StackDiagnostics:
         self._found: list[StackDiagnostic] = []
         self._errors: list[StackDiagnostic] = []
         self._unset: dict[tuple[str, int], dict[str, None]] = {}
+        self.extend(found)
+        self._load_errors = tuple(self._errors)
+
+    def extend(self, found: Iterable[StackDiagnostic]) -> None:
         for diagnostic in found:
             self._append(diagnostic)
-        self._load_errors = tuple(self._errors)
 
     def _append(self, diagnostic: StackDiagnostic) -> None:
         if not diagnostic.is_remark:

@@ -9,6 +9,7 @@ from graphlib import CycleError, TopologicalSorter
 from heapq import heappop, heappush
 
 from swarmpy.errors import invalid
+from swarmpy.model.service import SourceRevision
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.stack.files.tree import YamlNode
 
@@ -20,7 +21,7 @@ class StackService:
     `after` lists the short names of services to create first. `after_healthy` is the subset to wait for, and
     `after_completed` the subset of those that must complete successfully. `docker_env` holds the Docker CLI's values
     for the environment variables that it parses differently. `node` and `source_keys` locate its fields in the
-    file; see `compose_key`.
+    file; see `compose_key`. `source` is the Git commit to record with a new version.
     """
 
     short: str
@@ -31,6 +32,7 @@ class StackService:
     docker_env: Mapping[str, str] = field(default_factory=dict)
     node: YamlNode | None = field(default=None, compare=False, repr=False)
     source_keys: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
+    source: SourceRevision | None = None
 
 
 def find_cycle(after: Mapping[str, Iterable[str]]) -> tuple[str, ...]:

@@ -83,7 +83,6 @@ _IGNORED_KEYS: Final[Keys] = {
     "annotations": IgnoredKey("only labels are kept"),
     "attach": IgnoredKey("use `swarmpy service logs` to see task output"),
     "blkio_config": _NO_SUCH_LIMIT,
-    "build": IgnoredKey("nodes pull the image; build and push it first"),
     "cgroup_parent": IgnoredKey("each task has its own cgroup"),
     "cgroupns_mode": IgnoredKey("use cgroup"),
     **dict.fromkeys(("cpu_count", "cpu_percent", "cpu_period", "cpu_quota", "cpu_rt_period", "cpu_rt_runtime"), _CPU),
@@ -127,6 +126,7 @@ _SERVICE: Final[Keys] = {
     **_field_keys(),
     **dict.fromkeys(("scale", "cpus", "mem_limit", "mem_reservation", "pids_limit", "restart")),
     **dict.fromkeys(("container_name", "label_file", "links", "network_mode", "tmpfs")),
+    "build": None,  # see `check_build_schema`
     "gpus": _GPUS,
     **_IGNORED_KEYS,
     **_REJECTED_KEYS,
@@ -165,6 +165,19 @@ _SERVICE: Final[Keys] = {
         "autoscaling": _field_keys("x-swarmpy.autoscaling."),
         "backup": _field_keys("x-swarmpy.backup."),
     },
+}
+_BUILD: Final[Keys] = {
+    **dict.fromkeys(("context", "dockerfile", "dockerfile_inline", "args", "target", "additional_contexts", "ssh")),
+    **dict.fromkeys(("labels", "tags", "platforms", "network", "extra_hosts", "shm_size", "ulimits", "privileged")),
+    **dict.fromkeys(("entitlements", "pull", "no_cache", "no_cache_filter", "cache_from", "cache_to")),
+    **dict.fromkeys(("provenance", "sbom"), IgnoredKey("the swarm keeps no attestations")),
+    "isolation": _WINDOWS,
+    "secrets": CollectionItemSchema(
+        {
+            **dict.fromkeys(("source", "target")),
+            **dict.fromkeys(("uid", "gid", "mode"), IgnoredKey("set it in the Dockerfile's RUN --mount")),
+        }
+    ),
 }
 _IPV4: Final = IgnoredKey("swarmpy networks are IPv4 only")
 _NETWORK: Final[Keys] = {
@@ -223,6 +236,11 @@ def check_schema(document: YamlNode) -> Iterator[StackDiagnostic]:
                 yield StackDiagnostic(child.place, f"{kind}.{name}", message, is_structural=True)
 
 
+def check_build_schema(node: YamlNode, path: str) -> Iterator[StackDiagnostic]:
+    """Check a `build` section. It is apart from `check_schema`, because only a deploy that builds may fail on it."""
+    return _check(node, _BUILD, path)
+
+
 def _check(node: YamlNode, keys: Keys, path: str) -> Iterator[StackDiagnostic]:
     if node.value is None:
         return
@@ -232,6 +250,8 @@ def _check(node: YamlNode, keys: Keys, path: str) -> Iterator[StackDiagnostic]:
         return
     for name, child in node.value.items():
         child_path = f"{path}.{name}".lstrip(".")
+        if keys is _SERVICE and name == "platform" and "build" in node.value:
+            continue  # it is the platform to build for
         if name in keys:
             yield from _check_value(child, keys[name], child_path)
         elif not name.startswith("x-") and (path or "services" in node.value or not is_bare_service(name, child)):

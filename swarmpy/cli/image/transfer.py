@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from swarmpy.cli.flags.builder import builder_option
 from swarmpy.cli.flags.node import node_option, on_node
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import usage_error
@@ -55,11 +56,23 @@ def pull(session: Session, name: str, platform: str, quiet: bool, node: str | No
 @click.command()
 @click.option("-a", "--all-tags", "every", is_flag=True, help="Push all local tags of the repository NAME.")
 @click.option("-q", "--quiet", is_flag=True, help="Only print the image name.")
+@click.option("--swarm", is_flag=True, help="Upload an image or an archive file to the swarm, instead of a registry.")
+@click.option("--stack", default="", metavar="STACK", help="With --swarm: the stack that the image belongs to.")
+@builder_option
 @unsupported_flags("disable-content-trust! platform=")
 @click.argument("name", metavar="NAME[:TAG]")
 @click.pass_obj
-def push(session: Session, name: str, every: bool, quiet: bool) -> None:
-    """Upload an image to the registry in its name."""
+def push(session: Session, name: str, every: bool, quiet: bool, swarm: bool, stack: str, builder: str | None) -> None:
+    """Upload an image to the registry in its name, or to the swarm."""
+    if swarm:
+        from swarmpy.cli.image.swarm_upload import push_to_swarm
+
+        if every:
+            raise usage_error("--all-tags cannot be combined with --swarm: push one image at a time")
+        push_to_swarm(session, name, stack, builder, quiet=quiet)
+        return
+    if stack or builder:
+        raise usage_error(f"{'--stack' if stack else '--builder'} needs --swarm")
     if not every:
         _push(session, name, quiet=quiet)
         return

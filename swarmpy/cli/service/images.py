@@ -13,7 +13,7 @@ import msgspec
 
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.swarm_image import is_swarm_image
@@ -71,8 +71,10 @@ class ServiceImageResolver:
             SwarmError: INVALID_ARGUMENT if the image name is invalid or the user's Docker config cannot be read.
         """
         image = spec.task.container.image
-        if not image or "@" in image or is_swarm_image(image):
+        if not image or "@" in image:
             return spec
+        if is_swarm_image(image):
+            return _with_image(spec, await self._latest_upload(image))
         kept = image if before is None else _previous_if_same_name(image, before.task.container.image)
         is_known = before is not None and kept is not None
         if self._policy is ResolveImagePolicy.NEVER or (self._policy is ResolveImagePolicy.CHANGED and is_known):
@@ -101,6 +103,18 @@ class ServiceImageResolver:
             registry = parse_reference(spec.task.container.image).domain
             self._session.warn(f"Warning: you have no credentials for {registry}: use `swarmpy login {registry}` first")
         return found
+
+    async def _latest_upload(self, image: str) -> str:
+        """Return the latest upload of a swarm image that is named without its digest."""
+        repository = image.removesuffix(":latest")
+        if repository not in self._cache:
+            uploads = (status.image for status in await self._client.swarm_images.list() if status.image.is_complete)
+            found = next((one.id for one in uploads if one.id.startswith(f"{repository}@")), None)
+            if found is None:
+                hint = ", whose names have no tags" if ":" in repository else ""
+                raise not_found(f"the swarm has no image {repository}: see `swarmpy image ls --swarm`{hint}")
+            self._cache[repository] = found
+        return self._cache[repository]
 
     async def _lookup_digest(self, tag: str) -> str:
         """Return the image reference with its digest. On failure, warn once and return an empty string."""

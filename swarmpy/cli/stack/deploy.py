@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import click
-import msgspec
 
 from swarmpy.cli.service.wait import print_warnings
 from swarmpy.cli.service.wait_many import wait_for_services
@@ -34,13 +32,13 @@ from swarmpy.stack.plan import DeployStep, plan_deploy
 if TYPE_CHECKING:
     from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.images import StackImages
     from swarmpy.client import Client
     from swarmpy.model.network import Network
     from swarmpy.model.service import Service
     from swarmpy.model.task import Task
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.order import StackService
 
 _INTERRUPTED_MESSAGE: Final = (
     "Submitted changes continue in the background: see `swarmpy stack ps {}`. Deploy again to apply the rest."
@@ -52,6 +50,7 @@ def deploy_stack(
     name: str,
     desired: ConvertedStack,
     resolver_factory: Callable[[Client], ServiceImageResolver],
+    images: StackImages,
     *,
     prune: bool,
     detach: bool,
@@ -69,16 +68,17 @@ def deploy_stack(
     data = load_data(desired.data)
 
     async def work(client: Client) -> None:
+        with_images = await images.provide(client, desired)
         existing, tasks = await fetch_stack_state(client, name)
         resolver = resolver_factory(client)
-        admitted = await admit_stack(session, client, name, desired, data, existing, resolver, prune=prune)
+        admitted = await admit_stack(session, client, name, with_images, data, existing, resolver, prune=prune)
         await check_volumes(client, name, desired, existing)
         known = await fetch_existing_data(client, data)  # fail on missing externals before creating anything
         joined = await create_networks(session, client, await drop_disallowed_settings(session, client, admitted))
         payloads = await apply_data(session, client, data, known, [service.spec.name for service in joined])
         services = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
         steps = plan_deploy(services, existing, prune=prune, tasks=tasks)
-        runner = StepRunner(session, client, resolver, _deploy_id(services), sent)
+        runner = StepRunner(session, client, resolver, services, sent)
         waiter = DependencyWaiter(session, client, services, runner.flush_warnings, detach=detach, quiet=quiet)
         try:
             await runner.run(steps, waiter)
@@ -116,11 +116,6 @@ async def _rolled_back(client: Client, name: str, changed: Sequence[Service]) ->
         return []
     newer = (one for one in services if one.spec_version > versions.get(one.id, one.spec_version))
     return [one.name for one in newer if one.origin is not None and one.origin.restored_from]
-
-
-def _deploy_id(services: Sequence[StackService]) -> str:
-    """Return a digest of the specs, so that a deploy that is repeated after a failure is rolled back as one."""
-    return sha256(msgspec.msgpack.encode([service.spec for service in services], order="deterministic")).hexdigest()
 
 
 async def _remove_unused(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from swarmpy.cli.flags.builder import builder_option
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
@@ -71,6 +72,8 @@ stack.add_command(stack_logs)
 @_orchestrator_option
 @_compose_file_option
 @_profile_option
+@click.option("--build", is_flag=True, help="Build the services' images on this machine, and upload them to the swarm.")
+@builder_option
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge.")
 @click.option("--prune", is_flag=True, help="Remove services that are no longer in the Compose files.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
@@ -88,6 +91,8 @@ def deploy(
     session: Session,
     files: Sequence[str],
     profiles: Sequence[str],
+    build: bool,
+    builder: str | None,
     detach: bool,
     prune: bool,
     quiet: bool,
@@ -98,19 +103,24 @@ def deploy(
 ) -> None:
     """Deploy a new stack or update an existing one."""
     from swarmpy.cli.stack.deploy import deploy_stack
+    from swarmpy.cli.stack.images import StackImages
 
-    desired = _convert(session, _load(session, files, profiles), name, strict=strict)
+    loaded = _load(session, files, profiles)
+    desired = _convert(session, loaded, name, strict=strict, build=build)
+    images = StackImages(session, name, loaded.directory, build=build, builder=builder, upload=True, quiet=quiet)
     policy = parse_choice(resolve_image, ResolveImagePolicy)
 
     def resolver_factory(client: Client) -> ServiceImageResolver:
         return ServiceImageResolver(session, client, policy, with_auth=with_auth)
 
-    deploy_stack(session, name, desired, resolver_factory, prune=prune, detach=detach, quiet=quiet)
+    deploy_stack(session, name, desired, resolver_factory, images, prune=prune, detach=detach, quiet=quiet)
 
 
 @stack.command()
 @_compose_file_option
 @_profile_option
+@click.option("--build", is_flag=True, help="Build the services' images to see which changed. Nothing is uploaded.")
+@builder_option
 @click.option("--prune", is_flag=True, help="Include what `deploy --prune` would remove.")
 @_resolve_image_option
 @_strict_option
@@ -120,6 +130,8 @@ def plan(
     session: Session,
     files: Sequence[str],
     profiles: Sequence[str],
+    build: bool,
+    builder: str | None,
     prune: bool,
     resolve_image: str,
     strict: bool,
@@ -129,15 +141,19 @@ def plan(
 
     Exits with 0 if there are no changes, and with 2 if there are.
     """
+    from swarmpy.cli.stack.images import StackImages
     from swarmpy.cli.stack.plan import show_plan
 
-    desired = _convert(session, _load(session, files, profiles), name, strict=strict)
+    loaded = _load(session, files, profiles)
+    desired = _convert(session, loaded, name, strict=strict, build=build)
+    images = StackImages(session, name, loaded.directory, build=build, builder=builder, upload=False, quiet=False)
     policy = parse_choice(resolve_image, ResolveImagePolicy)
     return 2 * show_plan(
         session,
         name,
         desired,
         lambda client: ServiceImageResolver(session, client, policy, with_auth=False),
+        images,
         prune=prune,
     )
 
@@ -298,7 +314,7 @@ def _split_file_list(files: Sequence[str]) -> list[str]:
     return [name for text in files for name in (text.split(",") if is_missing(Path(text)) else [text])]
 
 
-def _convert(session: Session, loaded: LoadedStack, name: str, *, strict: bool) -> ConvertedStack:
+def _convert(session: Session, loaded: LoadedStack, name: str, *, strict: bool, build: bool = False) -> ConvertedStack:
     """Convert loaded Compose files to specs, and print the conversion warnings."""
     from swarmpy.stack.convert import convert
 
@@ -311,6 +327,7 @@ def _convert(session: Session, loaded: LoadedStack, name: str, *, strict: bool) 
         strict=strict,
         compose_volumes=loaded.compose_volumes,
         shell=session.environ,
+        build=build,
     )
     for warning in found.remarks:
         session.warn(f"Warning: {warning}")

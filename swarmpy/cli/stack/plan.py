@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.admission import admit_stack
@@ -19,6 +19,7 @@ from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
 if TYPE_CHECKING:
     from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.images import StackImages
     from swarmpy.client import Client
     from swarmpy.model.network import Network
     from swarmpy.model.spec import ServiceSpec
@@ -30,6 +31,7 @@ def show_plan(
     name: str,
     desired: ConvertedStack,
     resolver_factory: Callable[[Client], ServiceImageResolver],
+    images: StackImages,
     *,
     prune: bool,
 ) -> bool:
@@ -42,9 +44,10 @@ def show_plan(
     planned: list[str] = []
 
     async def work(client: Client) -> tuple[list[DeployStep], list[Network], list[str]]:
+        with_images = await images.provide(client, desired)
         existing, tasks = await fetch_stack_state(client, name)
         resolver = resolver_factory(client)
-        admitted = await admit_stack(session, client, name, desired, data, existing, resolver, prune=prune)
+        admitted = await admit_stack(session, client, name, with_images, data, existing, resolver, prune=prune)
         await check_volumes(client, name, desired, existing)
         networks = await client.networks.list()
         check_external(desired, networks)
@@ -72,9 +75,14 @@ def show_plan(
     lines += planned
     lines += [line for step in steps for line in _format_step(step, names)]
     lines += [f"- {what}" for what in removed]
-    count = Counter(step.action for step in steps)
     for line in lines:
         session.echo(line)
+    session.echo(_summary(steps))
+    return bool(lines)
+
+
+def _summary(steps: Sequence[DeployStep]) -> str:
+    count = Counter(step.action for step in steps)
     labels = {
         DeployAction.CREATE: "to create",
         DeployAction.UPDATE: "to change",
@@ -82,8 +90,7 @@ def show_plan(
         DeployAction.REMOVE: "to remove",
     }
     parts = [f"{count[action]} {label}" for action, label in labels.items() if count[action]]
-    session.echo(f"Services: {', '.join([*parts, f'{count[DeployAction.KEEP]} up to date'])}")
-    return bool(lines)
+    return f"Services: {', '.join([*parts, f'{count[DeployAction.KEEP]} up to date'])}"
 
 
 def _format_step(step: DeployStep, networks: Mapping[str, str]) -> Iterator[str]:

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from swarmpy.errors import Code, InvalidSpecError, SwarmError
 from swarmpy.model import features
@@ -20,6 +23,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.model.service import Service
     from swarmpy.model.spec import ServiceSpec
+    from swarmpy.stack.order import StackService
 
 _CHANGING_ACTIONS: Final = (DeployAction.CREATE, DeployAction.UPDATE, DeployAction.RETRY)
 
@@ -28,14 +32,21 @@ class StepRunner:
     """Submits a deploy's steps in order.
 
     Args:
+        services: all that the stack should have.
         sent: gets each step once the managers have accepted it, for the caller to report after an interruption.
     """
 
     def __init__(
-        self, session: Session, client: Client, resolver: ServiceImageResolver, deploy_id: str, sent: list[DeployStep]
+        self,
+        session: Session,
+        client: Client,
+        resolver: ServiceImageResolver,
+        services: Sequence[StackService],
+        sent: list[DeployStep],
     ) -> None:
         self._session, self._client = session, client
-        self._resolver, self._deploy_id = resolver, deploy_id
+        self._resolver, self._deploy_id = resolver, _deploy_id(services)
+        self._sources = {one.spec.name: one.source for one in services}
         self._sent = sent
         self._submitted: dict[str, Service] = {}
         self._warnings: dict[str, list[str]] = {}  # the names of the services that each is about
@@ -89,19 +100,23 @@ class StepRunner:
     async def _execute(self, step: DeployStep, *, take_routes: bool) -> Service:
         """Execute one step and return the resulting service or, for a removal, the removed one."""
         services, credentials, deploy_id = self._client.services, self._resolver.credentials, self._deploy_id
+        source = self._sources.get(step.name)
         match step:
             case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
                 self._session.echo(f"Creating service {name}")
                 with _errors_with_compose_keys(name, spec):
                     auth = await credentials(spec)
-                    written = await services.create(spec, auth=auth, deploy_id=deploy_id, take_routes=take_routes)
+                    written = await services.create(
+                        spec, auth=auth, deploy_id=deploy_id, take_routes=take_routes, source=source
+                    )
             case DeployStep(
                 DeployAction.UPDATE | DeployAction.RETRY | DeployAction.FREE_PORTS, name, service, spec, reason
             ) if service and spec:
                 self._session.echo(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
                 with _errors_with_compose_keys(name, spec):
+                    auth = await credentials(spec)
                     written = await services.update(
-                        service, spec, auth=await credentials(spec), deploy_id=deploy_id, take_routes=take_routes
+                        service, spec, auth=auth, deploy_id=deploy_id, take_routes=take_routes, source=source
                     )
             case DeployStep(DeployAction.KEEP, name, service) if service is not None:
                 self._session.echo(f"Service {name} is up to date")
@@ -116,6 +131,11 @@ class StepRunner:
         for warning in written.warnings:
             self._warnings.setdefault(warning, []).append(step.name)
         return written.service
+
+
+def _deploy_id(services: Sequence[StackService]) -> str:
+    """Return a digest of the specs, so that a deploy that is repeated after a failure is rolled back as one."""
+    return sha256(msgspec.msgpack.encode([service.spec for service in services], order="deterministic")).hexdigest()
 
 
 @contextmanager

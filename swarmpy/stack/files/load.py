@@ -23,7 +23,7 @@ from swarmpy.stack.files.interpolate import (
 from swarmpy.stack.files.limits import MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, LimitError, YamlExpansionBudget
 from swarmpy.stack.files.merge import merge
 from swarmpy.stack.files.overrides import merge_files
-from swarmpy.stack.files.paths import with_absolute_paths
+from swarmpy.stack.files.paths import with_absolute_paths, with_default_contexts
 from swarmpy.stack.files.profiles import active_profiles, apply_profiles
 from swarmpy.stack.files.tree import SourceLocation, YamlNode, charge_for_ports, map_text, parse
 
@@ -219,7 +219,8 @@ class _StackLoader:
         for path in item.env_files:  # later files win
             own.update(read_variables(path, chain_variables(variables, own), missing=missing, budget=self._budget))
         known = {**own, **variables} if item.env_files else self.load_variables(item.directory, variables)
-        return merge(*(self.load_document(file, item.directory, known, trail) for file in files))
+        merged = merge(*(self.load_document(file, item.directory, known, trail) for file in files))
+        return with_default_contexts(merged, item.directory)
 
     def _stack_file(self, path: Path, named_at: SourceLocation | None = None) -> _StackFile:
         name = path.relative_to(self._cwd) if path.is_relative_to(self._cwd) else path

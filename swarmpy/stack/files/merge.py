@@ -148,7 +148,8 @@ def _expand_build(node: YamlNode) -> YamlNode:
 _LONG_SYNTAX: Final[Mapping[str, Callable[[YamlNode], YamlNode]]] = {
     **dict.fromkeys(("secrets.*.labels", "configs.*.labels"), as_pairs),
     **dict.fromkeys(("networks.*.labels", "volumes.*.labels", "services.*.deploy.labels"), as_pairs),
-    **dict.fromkeys(("services.*.build.args", "services.*.build.labels"), as_pairs),
+    **{f"services.*.build.{key}": as_pairs for key in ("additional_contexts", "args", "labels", "ssh")},
+    "services.*.build.extra_hosts": _expand_hosts,
     **{f"services.*.{key}": as_pairs for key in ("environment", "labels", "networks", "sysctls")},
     **{f"services.*.{key}": as_list for key in ("dns", "dns_opt", "dns_search", "env_file", "tmpfs")},
     "services.*.build": _expand_build,
@@ -243,6 +244,7 @@ def _unique_key(value: Any) -> Any:
 
 
 _MERGE_KEYS: Final[Mapping[str, MergeKey]] = {
+    "services.*.build.secrets": _source_key,
     "services.*.configs": _source_key,
     "services.*.devices": _target_key,
     "services.*.env_file": _unique_key,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -16,6 +17,12 @@ PathTransform = Callable[[str], str]
 
 _SECCOMP: Final = ("seccomp=", "seccomp:")
 _NO_PROFILES: Final = ("unconfined", "builtin")
+_REMOTE_CONTEXT: Final = re.compile(r"[a-z][a-z0-9+-]*://|service:|git@|github\.com/")
+
+
+def is_remote_context(location: str) -> bool:
+    """Return whether a build context is a URL, an image or a service, and not a directory."""
+    return _REMOTE_CONTEXT.match(location) is not None
 
 
 def with_absolute_paths(document: YamlNode, directory: Path, home: Path) -> YamlNode:
@@ -36,6 +43,7 @@ def with_absolute_paths(document: YamlNode, directory: Path, home: Path) -> Yaml
     files = {"file": lambda node: _map_string(node, absolute)}
     kinds: Mapping[str, Mapping[str, Callable[[YamlNode], YamlNode]]] = {
         "services": {
+            "build": lambda node: _absolute_build(node, absolute),
             "extends": lambda node: _map_keys(node, files),
             "env_file": lambda node: _map_items(node, lambda one: _map_string_or_key(one, "path", absolute)),
             "label_file": lambda node: _map_items(node, lambda one: _map_string(one, absolute)),
@@ -48,6 +56,17 @@ def with_absolute_paths(document: YamlNode, directory: Path, home: Path) -> Yaml
         "configs": files,
     }
     return _map_keys(document, {kind: partial(_map_members, keys) for kind, keys in kinds.items()})
+
+
+def with_default_contexts(document: YamlNode, directory: Path) -> YamlNode:
+    """Return an included document with `directory` as the context of the builds that name none."""
+
+    def with_context(build: YamlNode) -> YamlNode:
+        if not isinstance(build.value, dict):
+            return build
+        return replace(build, value={"context": YamlNode(str(directory), build.place), **build.value})
+
+    return _map_keys(document, {"services": partial(_map_members, {"build": with_context})})
 
 
 def _map_keys(node: YamlNode, transforms: Mapping[str, Callable[[YamlNode], YamlNode]]) -> YamlNode:
@@ -83,6 +102,24 @@ def _map_string_or_key(node: YamlNode, key: str, transform: PathTransform) -> Ya
         _map_keys(node, {key: lambda one: _map_string(one, transform)})
         if isinstance(node.value, dict)
         else _map_string(node, transform)
+    )
+
+
+def _absolute_build(node: YamlNode, absolute: PathTransform) -> YamlNode:
+    def location(text: str) -> str:
+        return text if is_remote_context(text) else absolute(text)
+
+    def in_pair(text: str) -> str:
+        name, equals, value = text.partition("=")
+        return f"{name}{equals}{value and location(value)}"
+
+    def in_values(pairs: YamlNode) -> YamlNode:
+        if isinstance(pairs.value, dict):
+            return _map_keys(pairs, dict.fromkeys(pairs.value, lambda one: _map_string(one, location)))
+        return _map_items(pairs, lambda one: _map_string(one, in_pair))
+
+    return _map_keys(
+        _map_string_or_key(node, "context", location), {"additional_contexts": in_values, "ssh": in_values}
     )
 
 

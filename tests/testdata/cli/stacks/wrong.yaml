@@ -1,6 +1,6 @@
 services:
   web:
-    build: .
+    user: web
     comand: sleep 1
     restart: always
     deploy:

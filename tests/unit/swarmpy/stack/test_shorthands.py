@@ -65,11 +65,11 @@ def test_gpus_select_the_gpu_runtime(body: str, env: tuple[str, ...]) -> None:
 
 
 def test_ignored_keys_warn() -> None:
-    found = read("build: ., platform: linux/amd64, container_name: box, links: [b, 'b:b']")
+    found = read("build: ., pull_policy: always, container_name: box, links: [b, 'b:b']")
     assert [remark.partition(" ")[2].split(" ")[0] for remark in found.remarks] == [
         "services.a.build",
         "services.a.container_name",
-        "services.a.platform",
+        "services.a.pull_policy",
     ]
     assert found.services[0].spec.task.networks[0].aliases == ("a", "box")
 

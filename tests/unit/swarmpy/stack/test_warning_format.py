@@ -33,7 +33,7 @@ def services(count: int, keys: str) -> str:
     ],
 )
 def test_warning_for_several_services_is_merged(count: int, lines: str) -> None:
-    sentence = "stdin:2: services.s0.build is ignored: nodes pull the image; build and push it first"
+    sentence = "stdin:2: services.s0.build is ignored: add --build to build it"
     assert told(services(count, "build: .")) == [f"{sentence}{lines}"]
 
 

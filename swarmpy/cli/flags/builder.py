@@ -1,0 +1,13 @@
+"""The `--builder` option of the commands that use images on the client."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+builder_option: Final = click.option(
+    "--builder",
+    type=click.Choice(["docker", "buildah"]),
+    help="The program that builds and stores images here (default: $SWARMPY_BUILDER, or the first that works).",
+)

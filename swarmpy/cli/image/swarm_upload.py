@@ -1,0 +1,214 @@
+"""Uploads to the swarm: the choice of a builder, progress output, and `swarmpy image push --swarm`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import tempfile
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.build.buildah import Buildah
+from swarmpy.build.program import OutputCallback, Program
+from swarmpy.cli.image.credentials import auth_for
+from swarmpy.cli.image.layer_progress import LayerProgressPrinter
+from swarmpy.docker_json.layer_stages import PUSH_LABELS
+from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.model.image import PullStep
+from swarmpy.model.swarm_image import ImageBlob, SwarmImage, image_name
+from swarmpy.registry.reference import parse_reference
+from swarmpy.shipping.archives import read_archive
+from swarmpy.shipping.buildah import BuildahBuilder
+from swarmpy.shipping.docker import DockerBuilder
+from swarmpy.shipping.images import ImageDocuments, PackedImage, assemble
+from swarmpy.shipping.layers import PackedLayer
+from swarmpy.shipping.platforms import node_platforms
+from swarmpy.units import human_bytes
+
+if TYPE_CHECKING:
+    from swarmpy.cli.session import Session
+    from swarmpy.client import Client
+    from swarmpy.shipping.builders import Builder, StoredImage
+
+BUILDER_ENV_VAR: Final = "SWARMPY_BUILDER"
+_BUILDERS: Final = ("docker", "buildah")
+_PROBE_TIMEOUT_S: Final = 30.0
+_ARCHIVE_SUFFIXES: Final = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2")
+
+
+async def choose_builder(session: Session, client: Client, choice: str | None, on_output: OutputCallback) -> Builder:
+    """Return the chosen builder or else the first that works.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION, with the problem of each.
+    """
+    problems = []
+    for name in _builder_names(session, choice):
+        try:
+            return await _open_builder(session, client, name, on_output)
+        except SwarmError as error:
+            problems.append(f"\n  {name}: {error.message}")
+    raise precondition(
+        "this machine cannot build images: install and start Docker with its buildx plugin, or install buildah"
+        + "".join(problems)
+    )
+
+
+def _builder_names(session: Session, choice: str | None) -> Sequence[str]:
+    choice = choice or session.environ.get(BUILDER_ENV_VAR)
+    if choice and choice not in _BUILDERS:
+        raise invalid(f"{BUILDER_ENV_VAR}={choice}: use {' or '.join(_BUILDERS)}")
+    return (choice,) if choice else _BUILDERS
+
+
+async def _open_builder(session: Session, client: Client, name: str, on_output: OutputCallback | None) -> Builder:
+    """Return a builder that works. Without `on_output`, it only needs to read images."""
+    path = shutil.which(name, path=session.environ.get("PATH"))
+    if path is None:
+        raise precondition("it is not installed")
+    if name == "buildah":
+        node = client if session.remote_context() is None else None
+        return BuildahBuilder(Buildah(session.environ, on_output), node, partial(auth_for, session, needed=False))
+    docker = Program(path, session.environ, on_output)
+    try:
+        async with asyncio.timeout(_PROBE_TIMEOUT_S):
+            await docker.capture("version", "--format={{.Server.Version}}")
+    except TimeoutError:
+        raise precondition(f"its daemon did not respond within {_PROBE_TIMEOUT_S:g} s") from None
+    if on_output is not None:
+        try:
+            await docker.capture("buildx", "version")
+        except SwarmError as error:
+            raise precondition("it has no buildx plugin") from error
+    return DockerBuilder(docker)
+
+
+@contextlib.contextmanager
+def temporary_directory() -> Iterator[Path]:
+    """Provide a private directory for layers, and turn file errors, such as a full disk, into advice."""
+    try:
+        with tempfile.TemporaryDirectory(prefix="swarmpy-upload-") as directory:
+            yield Path(directory)
+    except OSError as error:
+        where = error.filename or tempfile.gettempdir()
+        raise precondition(
+            f"cannot prepare the image on this machine: {where}: {error.strerror or error}; new layers need space in "
+            "the temporary directory, which TMPDIR selects"
+        ) from error
+
+
+async def pack(builder: Builder, images: Sequence[StoredImage], skip: Collection[str], directory: Path) -> PackedImage:
+    """Export the layers of an image's platforms from its builder, except those whose diff IDs are in `skip`."""
+    layers: dict[str, PackedLayer] = {}
+    for image in images:
+        if missing := {one for one in image.config.diff_ids if one not in skip and one not in layers}:
+            exported = await builder.export(image, missing, Path(tempfile.mkdtemp(dir=directory)))
+            if absent := missing - exported.keys():
+                raise SwarmError(Code.CORRUPT, f"{builder.name} did not export layer {min(absent)}: build it again")
+            layers |= {one: exported[one] for one in missing}
+    return PackedImage(tuple(image.config for image in images), layers)
+
+
+def documents_of(image: PackedImage, known: Mapping[str, ImageBlob]) -> ImageDocuments:
+    return assemble(image.configs, {**known, **{one: layer.blob for one, layer in image.layers.items()}})
+
+
+async def upload(
+    session: Session,
+    client: Client,
+    stack: str,
+    name: str,
+    image: PackedImage,
+    documents: ImageDocuments,
+    *,
+    quiet: bool,
+) -> SwarmImage:
+    """Upload an image and print its progress, unless `quiet`."""
+    printer = LayerProgressPrinter(session.out, PUSH_LABELS, live=session.terminal)
+
+    def show(blob: ImageBlob, done_bytes: int) -> None:
+        stage = "done" if done_bytes == blob.size_bytes else "fetching"
+        printer(PullStep(digest=blob.digest, stage=stage, done_bytes=done_bytes, total_bytes=blob.size_bytes))
+
+    layers = image.layers.values()
+    result = await client.swarm_images.upload(
+        *(stack, name, documents.documents, {layer.blob.digest: layer.path for layer in layers}),
+        fingerprint=documents.fingerprint,
+        content_digests={layer.blob.digest: layer.blob.content_digest for layer in layers},
+        on_progress=None if quiet else show,
+    )
+    for warning in result.warnings:
+        session.warn(f"Warning: {warning}")
+    if not quiet:
+        total, holders = len(result.status.image.layers), ", ".join(result.status.holders)
+        sent = f"{result.sent_layers} of {total} layer{'' if total == 1 else 's'}, {human_bytes(result.sent_bytes)}"
+        session.echo(f"Uploaded {name}: {sent}; held by {holders}")
+        session.out.flush()
+    return result.status.image
+
+
+def push_to_swarm(session: Session, source: str, stack: str, choice: str | None, *, quiet: bool) -> None:
+    """Upload the image in the archive file `source`, or the one of that name, and print its reference."""
+    path = Path(source)
+    is_archive = path.is_file() or source.startswith((".", "/")) or source.endswith(_ARCHIVE_SUFFIXES)
+    if is_archive and not path.is_file():
+        raise not_found(f"the archive {source} is not a file: check the path")
+    name = "" if is_archive else _short_name(source)
+
+    async def work(client: Client) -> SwarmImage:
+        known = await client.swarm_images.layers(stack)
+        with temporary_directory() as directory:
+            if is_archive:
+                image, saved_as = await asyncio.to_thread(read_archive, path, directory, known)
+                # The name in an OCI archive may be only a tag.
+                own = _short_name(saved_as) if set("/:") & set(saved_as) else image_name(path.name.partition(".")[0])
+            else:
+                image, own = await _pack_named(session, client, source, choice, known, directory), name
+            return await upload(session, client, stack, own, image, documents_of(image, known), quiet=quiet)
+
+    session.echo(session.run(work).id)
+
+
+def _short_name(reference: str) -> str:
+    return image_name(parse_reference(reference).path.rpartition("/")[2])
+
+
+async def _pack_named(
+    session: Session, client: Client, name: str, choice: str | None, skip: Collection[str], directory: Path
+) -> PackedImage:
+    """Pack an image from the first store that has it. A node on this machine is the first, any other the last."""
+    stores = list(_builder_names(session, choice))
+    if choice is None and client.has_node:
+        stores.insert(0 if session.remote_context() is None else len(stores), "the node")
+    platforms, searched = node_platforms(await client.nodes.list()), []
+    for store in stores:
+        try:
+            builder = await _open_builder(session, client, store, None) if store in _BUILDERS else None
+        except SwarmError as error:
+            searched.append(f"{store} ({error.message})")
+            continue
+        searched.append(store)
+        if builder is None:
+            image = await _pack_from_node(client, name, skip, directory)
+        else:
+            found = await builder.find(name, platforms)
+            image = await pack(builder, found, skip, directory) if found else None
+        if image is not None:
+            session.warn(f"Using {name} from {store}")
+            return image
+    raise not_found(f"there is no image {name} in {', '.join(searched)}: build or pull it first, or name an archive")
+
+
+async def _pack_from_node(client: Client, name: str, skip: Collection[str], directory: Path) -> PackedImage | None:
+    from swarmpy.build.base_images import find_local_image
+
+    if await find_local_image(client, name, "") is None:
+        return None
+    archive = directory / "image.tar"
+    with await asyncio.to_thread(archive.open, "wb") as file:
+        async for chunk in client.images.save([str(parse_reference(name))]):
+            await asyncio.to_thread(file.write, chunk)
+    return (await asyncio.to_thread(read_archive, archive, directory, skip))[0]

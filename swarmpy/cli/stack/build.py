@@ -1,0 +1,192 @@
+"""`--build`: builds all images of a stack, and then uploads those that changed."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.cli.image.swarm_upload import choose_builder, documents_of, pack, temporary_directory
+from swarmpy.cli.image.swarm_upload import upload as upload_image
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model import features
+from swarmpy.model.access import Role, is_granted
+from swarmpy.model.swarm_image import image_name, repository
+from swarmpy.registry.platforms import Platform, host_platform, rank_platform
+from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage
+from swarmpy.shipping.images import reuse_layers
+from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
+from swarmpy.stack.builds import StackImage, in_build_order
+
+if TYPE_CHECKING:
+    from swarmpy.cli.session import Session
+    from swarmpy.client import Client
+    from swarmpy.model.node import Node
+    from swarmpy.model.spec import ServiceSpec
+
+_KEPT_OUTPUT_CHARACTERS: Final = 16_000
+_NOTHING_CHANGED: Final = "No service was changed."
+
+
+class StackBuild:
+    """One run of `--build`. `specs` are the stack's services, by short name."""
+
+    def __init__(
+        self,
+        session: Session,
+        client: Client,
+        stack: str,
+        images: Sequence[StackImage],
+        specs: Mapping[str, ServiceSpec],
+    ) -> None:
+        self._session, self._client = session, client
+        self._stack, self._specs = stack, specs
+        self._images = in_build_order(images)
+        self._by_service = {short: image for image in images for short in image.services}
+
+    async def run(
+        self, deployed: Mapping[str, ServiceSpec], choice: str | None, *, upload: bool, quiet: bool
+    ) -> dict[str, tuple[str, tuple[str, ...]]]:
+        """Return the reference of each image and the platforms of the nodes that can run it, by the image's name."""
+        await self._check_cluster()
+        nodes = await self._client.nodes.list()
+        platforms = self._platforms(nodes)
+        output = _BuilderOutput(self._session, quiet=quiet)
+        builder = await choose_builder(self._session, self._client, choice, output.write)
+        for image in self._images:
+            for warning in self._check(builder, image):
+                self._session.warn(f"Warning: {image.name}: {warning}")
+        built, results = {}, {}
+        for image in self._images:
+            self._say(f"Building {image.name} for {', '.join(map(str, platforms[image.name]))} with {builder.name}")
+            built[image.name] = [await self._build(builder, image, one, output) for one in platforms[image.name]]
+            self._say(f"Built {image.name}")
+        for image in self._images:
+            current = [deployed[short].task.container.image for short in image.services if short in deployed]
+            try:
+                reference = await self._ship(
+                    builder, image.name, built[image.name], current, upload=upload, quiet=quiet
+                )
+            except SwarmError as error:
+                message = f"cannot upload {image.name}: {error.message}\n{_NOTHING_CHANGED}"
+                raise SwarmError(error.code, message, retryable=error.retryable, reason=error.reason) from error
+            results[image.name] = reference, placement_platforms(platforms[image.name], nodes)
+        return results
+
+    async def _check_cluster(self) -> None:
+        """Raise what would refuse the uploads, before the builds take their time."""
+        if (await self._client.cluster.get()).cluster.feature_level < features.SWARM_IMAGES:
+            raise precondition(
+                "--build needs a swarm that can keep images, but a manager runs an older release or an upgrade is not "
+                "finalized: see `swarmpy swarm upgrade`, or push the images to a registry"
+            )
+        if not self._client.has_node:
+            caller = await self._client.users.whoami()
+            if not is_granted(caller.grants, Role.DEPLOYER, self._stack):
+                message = f"you may not deploy stack {self._stack}: ask an admin for the role deployer on it"
+                raise SwarmError(Code.PERMISSION_DENIED, message)
+
+    def _platforms(self, nodes: Sequence[Node]) -> dict[str, list[Platform]]:
+        """Return the platforms of each image, including those that other builds need it for."""
+        found: dict[str, set[Platform]] = {image.name: set(image.build.platforms) for image in self._images}
+        for image in reversed(self._images):
+            for spec in (self._specs[short] for short in image.services):
+                if image.build.platforms:
+                    check_runnable(spec, image.build.platforms, nodes)
+                else:
+                    found[image.name].update(
+                        needed_platforms(spec, nodes) or [Platform("linux", host_platform().architecture)]
+                    )
+            for short in image.build.base_services.values():
+                found[self._by_service[short].name] |= found[image.name]
+        return {name: sorted(platforms, key=str) for name, platforms in found.items()}
+
+    def _check(self, builder: Builder, image: StackImage) -> Sequence[str]:
+        try:
+            return builder.check(image.build)
+        except SwarmError as error:
+            raise SwarmError(error.code, f"cannot build {image.name}: {error.message}") from error
+
+    async def _build(
+        self, builder: Builder, image: StackImage, platform: Platform, output: _BuilderOutput
+    ) -> StoredImage:
+        bases = {name: self._tag(self._by_service[k], platform) for name, k in image.build.base_services.items()}
+        failure = f"cannot build {image.name} for {platform}"
+        try:
+            with temporary_directory() as directory:
+                built = await builder.build(
+                    BuildRequest(image.build, platform, self._tag(image, platform), bases, directory)
+                )
+        except SwarmError as error:
+            output.show_withheld()
+            hint = _emulation_hint(platform)
+            raise SwarmError(error.code, f"{failure}: {error.message}\n{hint}{_NOTHING_CHANGED}") from error
+        if rank_platform(platform, built.config.platform) is None:
+            raise precondition(
+                f"{failure}: the result is for {built.config.platform}; use a base image that exists for {platform}, "
+                f"and no --platform in the last FROM\n{_NOTHING_CHANGED}"
+            )
+        return built
+
+    def _tag(self, image: StackImage, platform: Platform) -> str:
+        return f"localhost/swarmpy/{image_name(self._stack)}/{image.name}:{str(platform).replace('/', '-')}"
+
+    async def _ship(
+        self,
+        builder: Builder,
+        name: str,
+        built: Sequence[StoredImage],
+        current: Sequence[str],
+        *,
+        upload: bool,
+        quiet: bool,
+    ) -> str:
+        """Return the reference of a built image, after uploading it unless one of `current` has the same content."""
+        stored = await self._client.swarm_images.available(self._stack)
+        known = {layer.diff_id: layer for one in reversed(stored) for layer in one.layers}
+        with temporary_directory() as directory:
+            image = reuse_layers(await pack(builder, built, known, directory), known)
+            documents = documents_of(image, known)
+            same = [one.id for one in stored if one.fingerprint == documents.fingerprint]
+            if reference := next((one for one in (*current, *same) if one in same), None):
+                self._say(f"Image {name} is {'unchanged' if reference in current else 'already in the swarm'}")
+                return reference
+            if not upload:
+                return f"{repository(self._stack, name)}@{documents.digest}"
+            return (
+                await upload_image(self._session, self._client, self._stack, name, image, documents, quiet=quiet)
+            ).id
+
+    def _say(self, line: str) -> None:
+        self._session.echo(line)
+        self._session.out.flush()
+
+
+def _emulation_hint(platform: Platform) -> str:
+    own = Platform("linux", host_platform().architecture)
+    if rank_platform(own, platform) is not None:
+        return ""
+    return (
+        f"This machine is {own.architecture}, so RUN steps for {platform} need emulation. After an `exec format "
+        "error`, install qemu-user-static, or build on a machine of that architecture.\n"
+    )
+
+
+class _BuilderOutput:
+    """Copies a builder's output to stderr. If `quiet`, it only keeps the end, to show after a failure."""
+
+    def __init__(self, session: Session, *, quiet: bool) -> None:
+        self._err, self._quiet = session.err, quiet
+        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        self._withheld = ""
+
+    async def write(self, data: bytes) -> None:
+        text = self._decoder.decode(data)
+        if self._quiet:
+            self._withheld = (self._withheld + text)[-_KEPT_OUTPUT_CHARACTERS:]
+        else:
+            self._err.write(text)
+            self._err.flush()
+
+    def show_withheld(self) -> None:
+        self._err.write(self._withheld)

@@ -1,0 +1,131 @@
+"""Reading of an image from an OCI archive or a `docker save` archive, without the layers that the swarm has."""
+
+from __future__ import annotations
+
+import lzma
+import posixpath
+import tarfile
+import zlib
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import IO, Final
+
+import msgspec
+
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.registry.manifests import (
+    MAX_MANIFEST_BYTES,
+    OCI_INDEX,
+    Descriptor,
+    Index,
+    decode,
+)
+from swarmpy.shipping.images import ImageConfig, PackedImage, parse_config
+from swarmpy.shipping.layers import PackedLayer, pack_layer
+
+_OCI_INDEX: Final = "index.json"
+_DOCKER_INDEX: Final = "manifest.json"
+_NAME_ANNOTATIONS: Final = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
+_MAX_INDEX_DEPTH: Final = 3
+
+_Entry = tuple[ImageConfig, list[str]]
+"""The image of one platform, and the paths of its layers."""
+
+
+class _DockerEntry(msgspec.Struct, rename="pascal"):
+    config: str
+    layers: list[str] | None = None
+    repo_tags: list[str] | None = None
+
+
+def read_archive(path: Path, directory: Path, skip: Collection[str]) -> tuple[PackedImage, str]:
+    """Return the image in an archive, and its name if it has one.
+
+    Args:
+        directory: receives the packed layers.
+        skip: the diff IDs of layers to leave out.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT unless it has exactly one image; CORRUPT; NOT_SUPPORTED.
+    """
+    try:
+        with tarfile.open(path) as archive:
+            reader = _ArchiveReader(archive, path.name)
+            entries, name = reader.entries()
+            layers = reader.pack(entries, directory, skip)
+    except (tarfile.TarError, zlib.error, lzma.LZMAError, EOFError, msgspec.MsgspecError) as error:
+        reason = str(error).partition("\n")[0].removesuffix(":")
+        raise invalid(
+            f"{path.name} is not a complete image archive ({reason}): create it with `docker save`"
+        ) from error
+    return PackedImage(tuple(config for config, _ in entries), layers), name
+
+
+class _ArchiveReader:
+    def __init__(self, archive: tarfile.TarFile, where: str) -> None:
+        self._archive, self._where = archive, where
+        self._members = {posixpath.normpath(member.name): member for member in archive}
+
+    def entries(self) -> tuple[list[_Entry], str]:
+        """Return the image's platforms whose layers are in the archive, and its name."""
+        if _OCI_INDEX in self._members:
+            index = decode(self._read(_OCI_INDEX), OCI_INDEX, self._where)
+            roots = index.manifests if isinstance(index, Index) else ()
+            entries = [entry for root in {one.digest: one for one in roots}.values() for entry in self._walk(root)]
+            names = [one.annotations[key] for key in _NAME_ANNOTATIONS for one in roots if key in one.annotations]
+        elif _DOCKER_INDEX in self._members:
+            rows = msgspec.json.decode(self._read(_DOCKER_INDEX), type=list[_DockerEntry])
+            entries = [(parse_config(self._read(row.config)), row.layers or []) for row in rows]
+            names = [name for row in rows for name in row.repo_tags or ()]
+        else:
+            raise invalid(f"{self._where} is not an image archive: create it with `docker save`, not `docker export`")
+        if not entries:
+            raise invalid(f"{self._where} has no complete image: save it again")
+        if len({config.platform for config, _ in entries}) < len(entries):
+            raise invalid(f"{self._where} has {len(entries)} images: save each to an archive of its own")
+        return entries, names[0] if names else ""
+
+    def pack(self, entries: list[_Entry], directory: Path, skip: Collection[str]) -> dict[str, PackedLayer]:
+        paths: dict[str, str] = {}
+        for config, files in entries:
+            if len(files) != len(config.diff_ids):
+                raise self._corrupt(f"it lists {len(files)} layers, and its configuration {len(config.diff_ids)}")
+            paths.update(zip(config.diff_ids, files, strict=True))
+        layers = {one: pack_layer(self._open(path), directory) for one, path in paths.items() if one not in skip}
+        for diff_id, layer in layers.items():
+            if layer.blob.diff_id != diff_id:
+                raise self._corrupt(f"layer {paths[diff_id]} does not match its digest")
+        return layers
+
+    def _walk(self, row: Descriptor, depth: int = 0) -> Iterator[_Entry]:
+        is_attestation = row.platform is not None and row.platform.as_platform() is None
+        if is_attestation or _blob_path(row) not in self._members or depth > _MAX_INDEX_DEPTH:
+            return
+        document = decode(self._read(_blob_path(row)), row.media_type, self._where)
+        if isinstance(document, Index):
+            for child in {one.digest: one for one in document.manifests}.values():
+                yield from self._walk(child, depth + 1)
+        elif all(_blob_path(one) in self._members for one in (document.config, *document.layers)):
+            yield parse_config(self._read(_blob_path(document.config))), [_blob_path(one) for one in document.layers]
+
+    def _read(self, name: str) -> bytes:
+        data = self._open(name).read(MAX_MANIFEST_BYTES + 1)
+        if len(data) > MAX_MANIFEST_BYTES:
+            raise self._corrupt(f"{name} has more than {MAX_MANIFEST_BYTES} bytes")
+        return data
+
+    def _open(self, name: str) -> IO[bytes]:
+        try:
+            file = self._archive.extractfile(self._members[posixpath.normpath(name)])
+        except (KeyError, RecursionError):  # also for a link without a target, or a loop of links
+            file = None
+        if file is None:
+            raise self._corrupt(f"it has no file {name}")
+        return file
+
+    def _corrupt(self, reason: str) -> SwarmError:
+        return SwarmError(Code.CORRUPT, f"{self._where} is corrupt: {reason}; save the image again")
+
+
+def _blob_path(row: Descriptor) -> str:
+    return f"blobs/{row.digest.replace(':', '/')}"

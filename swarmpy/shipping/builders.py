@@ -1,0 +1,102 @@
+"""The interface of the programs that build images on the client, and the options that they share."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
+from swarmpy.registry.platforms import Platform
+from swarmpy.shipping.images import ImageConfig
+from swarmpy.shipping.layers import PackedLayer
+from swarmpy.stack.builds import ComposeBuild
+from swarmpy.stack.files.paths import is_remote_context
+
+
+@dataclass(frozen=True)
+class StoredImage:
+    """An image for one platform in a builder's storage."""
+
+    id: str
+    config: ImageConfig
+
+
+@dataclass(frozen=True)
+class BuildRequest:
+    """One build for one platform.
+
+    Attributes:
+        tag: the image's name in the builder's storage, which the next build takes over.
+        bases: the tags of the images that are additional contexts, by the context's name.
+        directory: an empty private directory, which is removed after the build.
+    """
+
+    build: ComposeBuild
+    platform: Platform
+    tag: str
+    bases: Mapping[str, str]
+    directory: Path
+
+    @property
+    def contexts(self) -> dict[str, str]:
+        images = {name: f"{IMAGE_CONTEXT_PREFIX}{tag}" for name, tag in self.bases.items()}
+        return {**self.build.additional_contexts, **images}
+
+
+class Builder(Protocol):
+    """Builds and stores images. All methods raise FAILED_PRECONDITION if the program fails."""
+
+    name: str
+
+    def check(self, build: ComposeBuild) -> Sequence[str]:
+        """Return warnings about the keys that it ignores. Raise NOT_SUPPORTED for one that it cannot ignore."""
+
+    async def build(self, request: BuildRequest) -> StoredImage: ...
+
+    async def find(self, name: str, platforms: Sequence[Platform]) -> Sequence[StoredImage]:
+        """Return the stored image of a name: its variants for `platforms` if it has several. Empty if there is none."""
+
+    async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
+        """Pack at least the layers with the given diff IDs into the empty `directory`, and return them by diff ID."""
+
+
+def write_dockerfile(request: BuildRequest) -> str:
+    """Return the path of a build's Dockerfile, after writing it to a file if it is inline."""
+    build = request.build
+    if build.dockerfile_inline:
+        path = request.directory / "inline.Dockerfile"
+        path.write_text(build.dockerfile_inline, "utf-8")
+        return str(path)
+    return build.dockerfile if is_remote_context(build.context) else str(Path(build.context, build.dockerfile))
+
+
+def write_secrets(request: BuildRequest) -> list[str]:
+    """Put a build's secrets into its private directory, and return the options that name them.
+
+    Files are linked there too, because the option's syntax cannot express every path.
+    """
+    options = []
+    for number, secret in enumerate(request.build.secrets):
+        path = request.directory / f"secret-{number}"
+        if secret.file is None:
+            path.write_text(secret.text, "utf-8", "surrogateescape")
+        else:
+            path.symlink_to(secret.file)
+        options.append(f"--secret=id={secret.id},src={path}")
+    return options
+
+
+def common_options(build: ComposeBuild) -> list[str]:
+    """Return the options that Docker and buildah spell alike."""
+    single = {"target": build.target, "network": build.network, "shm-size": build.shm_size}
+    return [
+        *(f"--{name}={value}" for name, value in single.items() if value and (name, value) != ("network", "default")),
+        *(("--no-cache",) if build.no_cache else ()),
+        *(f"--tag={tag}" for tag in build.tags),
+        *(f"--label={name}={value}" for name, value in build.labels.items()),
+        *(f"--ssh={entry}" for entry in build.ssh),
+        *(f"--add-host={entry}" for entry in build.extra_hosts),
+        *(f"--ulimit={one.name}={one.soft}:{one.hard}" for one in build.ulimits),
+    ]

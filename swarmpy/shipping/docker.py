@@ -1,0 +1,138 @@
+"""Builds with Docker's buildx. It works with every driver, because each platform is built and loaded on its own."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import secrets
+import sys
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from pathlib import Path
+
+from swarmpy.build.program import Program
+from swarmpy.errors import Code, SwarmError
+from swarmpy.registry.platforms import Platform
+from swarmpy.shipping.archives import read_archive
+from swarmpy.shipping.builders import BuildRequest, StoredImage, common_options, write_dockerfile, write_secrets
+from swarmpy.shipping.images import parse_config
+from swarmpy.shipping.layers import PackedLayer, describe_layer
+from swarmpy.shipping.push_receiver import receive_pushes
+from swarmpy.stack.builds import ComposeBuild
+
+
+class DockerBuilder:
+    """A `Builder`."""
+
+    name = "docker"
+
+    def __init__(self, docker: Program) -> None:
+        self._docker = docker
+
+    def check(self, build: ComposeBuild) -> Sequence[str]:
+        return ()
+
+    async def build(self, request: BuildRequest) -> StoredImage:
+        build = request.build
+        # Another build may take over the lasting tag at any time.
+        own_tag = f"{request.tag}-{secrets.token_hex(8)}"
+        allowed = dict.fromkeys((*build.entitlements, *(("network.host",) if build.network == "host" else ())))
+        await self._docker.run(
+            *(
+                "buildx",
+                "build",
+                "--load",
+                f"--platform={request.platform}",
+                f"--tag={request.tag}",
+                f"--tag={own_tag}",
+            ),
+            f"--file={await asyncio.to_thread(write_dockerfile, request)}",
+            *common_options(build),
+            *await asyncio.to_thread(write_secrets, request),
+            *(f"--build-arg={name}={value}" for name, value in build.args.items()),
+            *(f"--build-context={name}={location}" for name, location in request.contexts.items()),
+            *(f"--cache-from={one}" for one in build.cache_from),
+            *(f"--cache-to={one}" for one in build.cache_to),
+            *(f"--no-cache-filter={stage}" for stage in build.no_cache_filter),
+            *(f"--allow={name}" for name in allowed),
+            *(("--pull",) if build.pull else ()),
+            build.context,
+            environ={"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"},
+        )
+        image = await self._inspect(own_tag)
+        await self._untag(own_tag)
+        return image
+
+    async def find(self, name: str, platforms: Sequence[Platform]) -> Sequence[StoredImage]:
+        found: dict[Platform, StoredImage] = {}
+        for options in (*([f"--platform={platform}"] for platform in platforms), []):
+            if options or not found:
+                # It fails for a missing image or platform, and before Docker 28.1 for the option itself.
+                with contextlib.suppress(SwarmError):
+                    image = await self._inspect(name, *options)
+                    found[image.config.platform] = StoredImage(name, image.config)
+        return list(found.values())
+
+    async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
+        if await self._is_local() and (layers := await self._export_by_push(image, diff_ids, directory)):
+            return layers
+        archive = directory / "image.tar"
+        await self._docker.capture("save", f"--output={archive}", "--", image.id)
+        skip = set(image.config.diff_ids) - set(diff_ids)
+        packed, _ = await asyncio.to_thread(read_archive, archive, directory, skip)
+        await asyncio.to_thread(archive.unlink)
+        return packed.layers
+
+    async def _is_local(self) -> bool:
+        """Return whether the daemon may share this machine's loopback interface."""
+        if sys.platform != "linux":
+            return False
+        host = await self._docker.capture("context", "inspect", "--format={{.Endpoints.docker.Host}}")
+        return host.startswith("unix://")
+
+    async def _export_by_push(
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path
+    ) -> dict[str, PackedLayer]:
+        """Get single layers from the daemon, which only a push can do. Return none if that does not work.
+
+        The first push reveals the layers' digests, and delivers those that the daemon has never compressed. If some
+        are still missing, a second push delivers them.
+        """
+        async with receive_pushes(directory) as receiver, self._tagged(image, receiver.reference):
+            for _ in range(2):
+                try:
+                    await self._docker.capture("push", "--quiet", receiver.reference)
+                except SwarmError as error:
+                    if error.code is not Code.FAILED_PRECONDITION:
+                        raise
+                    return {}  # the daemon has another network namespace, as in Docker Desktop
+                if [len(layers) for layers in receiver.manifests] != [len(image.config.diff_ids)]:
+                    return {}  # several platforms
+                digests = dict(zip(image.config.diff_ids, receiver.manifests.pop(), strict=True))
+                receiver.wanted = {digests[one] for one in diff_ids} - receiver.files.keys()
+                if not receiver.wanted:
+                    files = (receiver.files[digests[one]] for one in diff_ids)
+                    layers = await asyncio.gather(*(asyncio.to_thread(describe_layer, file) for file in files))
+                    return {layer.blob.diff_id: layer for layer in layers}
+        return {}
+
+    @contextlib.asynccontextmanager
+    async def _tagged(self, image: StoredImage, tag: str) -> AsyncIterator[None]:
+        await self._docker.capture("tag", "--", image.id, tag)
+        try:
+            yield
+        finally:
+            await self._untag(tag)
+
+    async def _untag(self, tag: str) -> None:
+        await self._docker.capture("image", "rm", "--no-prune", tag)
+
+    async def _inspect(self, name: str, *options: str) -> StoredImage:
+        """Return an image with a config that is rebuilt from its details, since only an export has the original."""
+        (found,) = json.loads(await self._docker.capture("image", "inspect", *options, "--", name))
+        config = {
+            key: found[key.title()] for key in ("created", "os", "architecture", "variant") if found.get(key.title())
+        }
+        rootfs = {"type": "layers", "diff_ids": found["RootFS"].get("Layers") or []}
+        raw = json.dumps({**config, "config": found.get("Config") or {}, "rootfs": rootfs}, sort_keys=True)
+        return StoredImage(found["Id"], parse_config(raw.encode()))

@@ -1,0 +1,36 @@
+"""The Git commit of a directory, for the history of the services that are deployed from it."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from swarmpy.build.program import Program
+from swarmpy.errors import SwarmError
+from swarmpy.model.service import SourceRevision
+
+_TIMEOUT_S: Final = 10.0
+_COMMIT: Final = re.compile(r"^# branch\.oid ([0-9a-f]{40,64})$", re.MULTILINE)
+
+
+async def read_revision(directory: Path, environ: Mapping[str, str]) -> SourceRevision | None:
+    """Return the commit of the work tree that contains `directory`; None without Git, a repository or a commit.
+
+    Untracked files make the tree dirty unless Git ignores them, because a build would copy them.
+    """
+    path = shutil.which("git", path=environ.get("PATH"))
+    if path is None or not any((parent / ".git").exists() for parent in (directory, *directory.parents)):
+        return None
+    status = ("--no-optional-locks", "status", "--porcelain=v2", "--branch", "--untracked-files=normal")
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            output = await Program(path, environ).capture("-C", str(directory), *status)
+    except (SwarmError, TimeoutError):  # the commit is only a note, which must not fail a deploy
+        return None
+    if (commit := _COMMIT.search(output)) is None:
+        return None
+    return SourceRevision(commit=commit[1], is_dirty=any(not line.startswith("#") for line in output.splitlines()))

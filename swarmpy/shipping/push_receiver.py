@@ -1,0 +1,110 @@
+"""A registry on the loopback interface that receives single layers from `docker push`, during one export.
+
+`docker save` writes every layer of an image, which takes seconds for a large base. A push skips what the registry has,
+so this one claims to have every blob except the wanted ones. It serves nothing, and its path is a random secret.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+from swarmpy.registry.manifests import LAYERS, MAX_MANIFEST_BYTES, digest_of
+
+_HOST: Final = "127.0.0.1"
+_CHUNK_BYTES: Final = 1 << 20
+_DIGEST_HEADER: Final = "Docker-Content-Digest"
+
+
+class PushReceiver:
+    """The state of the registry.
+
+    Attributes:
+        reference: the name to push.
+        wanted: the digests that it claims not to have.
+        files: the received blobs, by the digest that the daemon gave.
+        manifests: the layer digests of each received image manifest.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.reference = ""
+        self.wanted: set[str] = set()
+        self.files: dict[str, Path] = {}
+        self.manifests: list[list[str]] = []
+        self.repository = f"swarmpy-{secrets.token_hex(16)}"
+        self._directory = directory
+
+    def routes(self) -> list[web.RouteDef]:
+        root = f"/v2/{self.repository}"
+        upload = f"{root}/blobs/uploads/{{upload:[0-9a-f]+}}"
+        return [
+            web.get("/v2/", self._ping),
+            web.head(f"{root}/blobs/{{digest}}", self._has_blob),
+            web.post(f"{root}/blobs/uploads/", self._start_upload),
+            web.patch(upload, self._write),
+            web.put(upload, self._write),
+            web.head(f"{root}/manifests/{{name}}", self._has_manifest),
+            web.put(f"{root}/manifests/{{name}}", self._put_manifest),
+        ]
+
+    async def _ping(self, request: web.Request) -> web.Response:
+        return web.json_response({}, headers={"Docker-Distribution-API-Version": "registry/2.0"})
+
+    async def _has_blob(self, request: web.Request) -> web.Response:
+        digest = request.match_info["digest"]
+        if digest in self.wanted:
+            return web.Response(status=404)
+        return web.Response(
+            body=b"?", headers={_DIGEST_HEADER: digest}
+        )  # the daemon needs a size, but not the true one
+
+    async def _has_manifest(self, request: web.Request) -> web.Response:
+        return web.Response(status=404)
+
+    async def _start_upload(self, request: web.Request) -> web.Response:
+        upload = secrets.token_hex(8)
+        headers = {"Location": f"{request.path}{upload}", "Docker-Upload-UUID": upload, "Range": "0-0"}
+        return web.Response(status=202, headers=headers)
+
+    async def _write(self, request: web.Request) -> web.Response:
+        upload = request.match_info["upload"]
+        path = self._directory / upload
+        with await asyncio.to_thread(path.open, "ab") as file:
+            async for chunk in request.content.iter_chunked(_CHUNK_BYTES):
+                await asyncio.to_thread(file.write, chunk)
+            headers = {"Location": request.path, "Docker-Upload-UUID": upload, "Range": f"0-{max(file.tell() - 1, 0)}"}
+        if request.method == "PATCH":
+            return web.Response(status=202, headers=headers)
+        digest = request.query["digest"]
+        self.files[digest] = path
+        return web.Response(status=201, headers={**headers, _DIGEST_HEADER: digest})
+
+    async def _put_manifest(self, request: web.Request) -> web.Response:
+        layers = (await request.json()).get("layers")
+        if layers and all(layer["mediaType"] in LAYERS for layer in layers):  # neither an index nor an attestation
+            self.manifests.append([layer["digest"] for layer in layers])
+        return web.Response(status=201, headers={_DIGEST_HEADER: digest_of(await request.read())})
+
+
+@contextlib.asynccontextmanager
+async def receive_pushes(directory: Path) -> AsyncIterator[PushReceiver]:
+    """Run a receiver that stores blobs in `directory`."""
+    receiver = PushReceiver(directory)
+    application = web.Application(client_max_size=MAX_MANIFEST_BYTES)
+    application.add_routes(receiver.routes())
+    # The daemon always tries TLS first, which aiohttp would log. A request that fails makes the push fail.
+    runner = web.AppRunner(application, access_log=None, logger=logging.Logger(__name__, logging.CRITICAL))
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, _HOST, 0).start()
+        receiver.reference = f"{_HOST}:{runner.addresses[0][1]}/{receiver.repository}"
+        yield receiver
+    finally:
+        await runner.cleanup()

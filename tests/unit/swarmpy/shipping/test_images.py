@@ -1,0 +1,125 @@
+"""Archives, layers, fingerprints and platforms of the images that a client uploads."""
+
+from __future__ import annotations
+
+import io
+import json
+import tarfile
+
+import pytest
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.node import Node, NodeDescription, NodeSpec
+from swarmpy.model.node import Platform as NodePlatform
+from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
+from swarmpy.registry.platforms import parse_platform
+from swarmpy.shipping.archives import read_archive
+from swarmpy.shipping.images import PackedImage, assemble, parse_config, reuse_layers
+from swarmpy.shipping.layers import pack_layer
+from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
+from tests.support.images import Entry, ImageBuilder, index, tar_bytes, write_docker_tar, write_layout_tar
+
+
+def layer(directory, data=b"a", **header):
+    raw, member = io.BytesIO(), tarfile.TarInfo("file")
+    member.size = len(data)
+    for name, value in header.items():
+        setattr(member, name, value)
+    with tarfile.open(fileobj=raw, mode="w") as archive:
+        archive.addfile(member, io.BytesIO(data))
+    return pack_layer(io.BytesIO(raw.getvalue()), directory)
+
+
+def packed(*layers, **config):
+    rootfs = {"diff_ids": [one.blob.diff_id for one in layers]}
+    raw = json.dumps({"architecture": "amd64", "rootfs": rootfs, **config}).encode()
+    return PackedImage((parse_config(raw),), {one.blob.diff_id: one for one in layers})
+
+
+def fingerprint(image):
+    return assemble(image.configs, {key: one.blob for key, one in image.layers.items()}).fingerprint
+
+
+def test_the_same_layer_is_packed_to_the_same_file(tmp_path):
+    assert layer(tmp_path).blob == layer(tmp_path).blob
+
+
+def test_only_timestamps_and_history_leave_the_fingerprint_unchanged(tmp_path):
+    original = fingerprint(packed(layer(tmp_path)))
+    rebuilt = packed(layer(tmp_path, mtime=5.5), created="now", history=[{}], config={"Image": "sha256:1", "Env": None})
+    assert fingerprint(rebuilt) == original
+    headers = ({"mode": 0o755}, {"uid": 1}, {"name": "other"}, {"pax_headers": {"SCHILY.xattr.user.a": "b"}})
+    changed = [
+        *(packed(layer(tmp_path, **header)) for header in headers),
+        packed(layer(tmp_path, b"b")),
+        packed(layer(tmp_path), config={"Env": ["A=1"]}),
+        packed(layer(tmp_path), architecture="arm64"),
+    ]
+    assert len({original, *map(fingerprint, changed)}) == len(changed) + 1
+
+
+def test_a_rebuilt_layer_is_replaced_by_the_one_in_the_swarm(tmp_path):
+    old, new = layer(tmp_path).blob, layer(tmp_path, b"new")
+    image = reuse_layers(packed(layer(tmp_path, mtime=9), new), {old.diff_id: old})
+    assert image.configs[0].diff_ids == (old.diff_id, new.blob.diff_id)
+    assert list(image.layers) == [new.blob.diff_id]
+
+
+def built(platform="linux/amd64", compression="gzip"):
+    return ImageBuilder().layer([Entry("base")]).layer([Entry(platform)], compression).build(platform=platform)
+
+
+@pytest.mark.parametrize("write", [write_layout_tar, write_docker_tar])
+def test_only_missing_layers_are_read_from_an_archive(tmp_path, write):
+    write(tmp_path / "a.tar", {"shop:1": built()})
+    base, top = built().diff_ids
+    image, name = read_archive(tmp_path / "a.tar", tmp_path, {base})
+    assert (name, list(image.layers), image.configs[0].diff_ids) == ("shop:1", [top], (base, top))
+
+
+def test_several_platforms_become_an_index(tmp_path):
+    write_layout_tar(tmp_path / "a.tar", {"shop:1": index(built("linux/arm64"), built())})
+    image, _ = read_archive(tmp_path / "a.tar", tmp_path, ())
+    root = json.loads(assemble(image.configs, {key: one.blob for key, one in image.layers.items()}).documents[0])
+    assert [one["platform"]["architecture"] for one in root["manifests"]] == ["amd64", "arm64"]
+    assert len(image.layers) == 3
+
+
+def test_bad_archives_are_refused(tmp_path):
+    path = tmp_path / "a.tar"
+
+    def refusal():
+        with pytest.raises(SwarmError) as caught:
+            read_archive(path, tmp_path, ())
+        return caught.value
+
+    write_docker_tar(path, {"a:1": built(), "b:1": ImageBuilder().layer([Entry("b")]).build()})
+    assert "has 2 images" in refusal().message
+    path.write_bytes(path.read_bytes()[:1700])
+    assert "not a complete image archive" in refusal().message
+    path.write_bytes(tar_bytes([Entry("etc/passwd")]))
+    assert "not `docker export`" in refusal().message
+    for data, diff_id in ((tar_bytes([Entry("a")]), f"sha256:{'0' * 64}"), (b"no archive" * 100, "")):
+        write_layout_tar(path, {"a:1": ImageBuilder().raw_layer(data, diff_id=diff_id).build()})
+        assert refusal().code is Code.CORRUPT
+
+
+def node(arch, **labels):
+    description = NodeDescription(platform=NodePlatform(os="linux", arch=arch))
+    return Node(id=arch, spec=NodeSpec(labels=labels), description=description)
+
+
+def constrained(*constraints):
+    return ServiceSpec(name="web", task=TaskSpec(placement=Placement(constraints=constraints)))
+
+
+def test_images_are_built_for_the_nodes_that_may_run_them():
+    nodes = [node("x86_64"), node("arm64", zone="edge"), node("")]
+    amd64, arm64, arm = map(parse_platform, ("amd64", "arm64", "arm"))
+    assert needed_platforms(constrained(), nodes) == [amd64, arm64]
+    assert needed_platforms(constrained("node.labels.zone==edge"), nodes) == [arm64]
+    assert needed_platforms(constrained("node.labels.zone==future"), nodes) == [amd64, arm64]
+    assert placement_platforms([amd64], nodes) == ("linux/x86_64",)
+    assert placement_platforms([arm], nodes) == ("linux/arm", "linux/arm64")
+    with pytest.raises(SwarmError, match="built for linux/amd64, but its nodes are linux/arm64"):
+        check_runnable(constrained("node.labels.zone==edge"), [amd64], nodes)
