@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from swarmpy.dashboard.mirror import ClusterMirror
+from swarmpy.model.failures import PATTERN_COUNT, SEPARATE_AFTER_S, recent_failures
 from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.job import Run
 from swarmpy.model.node import Node
@@ -105,18 +106,30 @@ def run_badge(run: Run) -> Badge:
     return _RUN_BADGES[run.state]
 
 
-def service_badge(mirror: ClusterMirror, service: Service) -> Badge:
+def service_badge(mirror: ClusterMirror, service: Service, now: float) -> Badge:
     if service.spec.mode.kind.is_job:
         return run_badge(service.runs[-1]) if service.runs else Badge(BadgeColor.IDLE, "Scheduled")
     if (update := update_badge(service)) is not None:
         return update
     counts = mirror.counts(service)
+    if counts.desired and counts.ready and (failing := _failure_badge(mirror.tasks_of(service.id), now)):
+        return failing
     if counts.ready >= counts.desired:
         return _HEALTHY if counts.desired else Badge(BadgeColor.IDLE, "Idle" if service.is_idle else "No replicas")
     starting = sum(_is_starting(task) for task in mirror.tasks_of(service.id))
     if counts.ready + starting >= counts.desired and not service.allocation_problem:
         return Badge(BadgeColor.BUSY, "Starting")
     return Badge(BadgeColor.WARN, "Degraded") if counts.ready else Badge(BadgeColor.BAD, "Down")
+
+
+def _failure_badge(tasks: Collection[Task], now: float) -> Badge | None:
+    """Return the badge of a service whose tasks keep failing, even if they are ready at this moment."""
+    failures = recent_failures(tasks, now)
+    if failures.keeps_running_out_of_memory:
+        return Badge(BadgeColor.WARN, "Out of memory")
+    # A fast loop makes no pattern, and a task without a health check is ready between its crashes.
+    is_looping = len(failures.crashes) >= PATTERN_COUNT and now - failures.crashes[-1] < SEPARATE_AFTER_S
+    return Badge(BadgeColor.WARN, "Crashing") if failures.keeps_crashing or is_looping else None
 
 
 def _is_starting(task: Task) -> bool:

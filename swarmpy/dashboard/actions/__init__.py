@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from swarmpy.dashboard.actions import access, nodes, services
+from swarmpy.dashboard.actions import access, alerts, nodes, services
 from swarmpy.dashboard.actions.base import Action
 from swarmpy.dashboard.service_forms import environment_flags, settings_flags
 from swarmpy.model.release_status import ReleaseAction
@@ -33,6 +33,11 @@ def build_actions(environ: Mapping[str, str] | None) -> dict[str, Action]:
         "remove-user": access.remove_user,
         "create-token": access.create_token,
         "revoke": access.revoke_token,
+        "add-receiver": alerts.add_receiver,
+        "test-receiver": alerts.send_test,
+        "remove-receiver": alerts.remove_receiver,
+        "mute": alerts.mute,
+        "unmute": alerts.unmute,
         "drain": partial(nodes.set_availability, Availability.DRAIN),
         "activate": partial(nodes.set_availability, Availability.ACTIVE),
     }

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from swarmpy.cli.access import grants as flags
 from swarmpy.client import Client
-from swarmpy.dashboard.actions.base import Form, Panel, text_of, words_of
+from swarmpy.dashboard.actions.base import Form, Panel, choice_of, text_of, words_of
 from swarmpy.errors import invalid
 from swarmpy.model.access import Grant, Role
 
 
 async def _grants(client: Client, form: Form) -> tuple[list[Grant], list[str]]:
     """Return the grant that the form describes, if any, and the warnings about it."""
-    role, allow = text_of(form, "role"), text_of(form, "allow")
-    if role not in ("", *Role):
-        raise invalid(f"the role must be one of {', '.join(Role)}")
-    requested = flags.parse_grants(role or None, words_of(form, "stack"), flags.GrantChange([allow] if allow else []))
+    role, allow = choice_of(form, "role", Role) if form.get("role") else None, text_of(form, "allow")
+    requested = flags.parse_grants(role, words_of(form, "stack"), flags.GrantChange([allow] if allow else []))
     if requested and await flags.needs_managers(client, requested[0]):
         return [flags.allow_managers(requested[0])], [flags.MANAGERS_WARNING]
     return list(requested), []

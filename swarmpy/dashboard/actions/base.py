@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from swarmpy.client import Client
+from swarmpy.errors import invalid
+
+E = TypeVar("E", bound=enum.StrEnum)
 
 Form = Mapping[str, str]
 
@@ -23,6 +27,13 @@ Action = Callable[[Client, str, Form], Awaitable[list[str] | Panel]]
 
 def text_of(form: Form, name: str) -> str:
     return form.get(name, "").strip()
+
+
+def choice_of(form: Form, name: str, choices: type[E]) -> E:
+    try:
+        return choices(text_of(form, name))
+    except ValueError:
+        raise invalid(f"the {name} must be one of {', '.join(choices)}") from None
 
 
 def words_of(form: Form, name: str) -> list[str]:

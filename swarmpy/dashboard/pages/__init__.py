@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from swarmpy.dashboard.pages import access, events, logs, nodes, overview, resources, search, services
+from swarmpy.dashboard.pages import access, alerts, events, logs, nodes, overview, resources, search, services
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError
 
 _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
@@ -16,6 +16,7 @@ _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
     "jobs": services.job_list,
     "nodes": nodes.node_list,
     "events": events.event_list,
+    "alerts": alerts.alert_settings,
     "logs": logs.log_page,
     "routes": resources.route_list,
     "networks": resources.network_list,
@@ -68,6 +69,7 @@ def navigation(view: PageContext) -> dict[str, list[NavigationItem]]:
             NavigationItem("", "Overview"),
             NavigationItem("nodes", "Nodes", len(mirror.nodes)),
             NavigationItem("events", "Events"),
+            NavigationItem("alerts", "Alerts"),
         ],
         "Workloads": [
             NavigationItem("services", "Services", len(mirror.services) - jobs),

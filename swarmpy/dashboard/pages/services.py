@@ -17,6 +17,7 @@ from swarmpy.dashboard.pages.timeline import service_versions, timeline_values
 from swarmpy.dashboard.service_forms import SETTINGS, environment_text
 from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import Badge, service_badge, stack_badge, update_badge, update_controls
+from swarmpy.model.failures import count_restarts
 from swarmpy.model.release_progress import failed_hook, is_retired, promotion_time
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import Service
@@ -44,6 +45,7 @@ class ServiceRow(NamedTuple):
     service: Service
     badge: Badge
     counts: TaskCounts
+    restarts: int
 
 
 class StackRow(NamedTuple):
@@ -62,7 +64,13 @@ class TaskRow(NamedTuple):
 
 def service_rows(view: PageContext, services: Iterable[Service]) -> list[ServiceRow]:
     """Return the rows with problems first, and otherwise by name."""
-    rows = [ServiceRow(one, service_badge(view.mirror, one), view.mirror.counts(one)) for one in by_name(services)]
+    mirror = view.mirror
+    rows = [
+        ServiceRow(
+            one, service_badge(mirror, one, view.now), mirror.counts(one), count_restarts(mirror.tasks_of(one.id))
+        )
+        for one in by_name(services)
+    ]
     return sorted(rows, key=lambda row: not row.badge.is_problem)
 
 
@@ -146,6 +154,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         "service": service,
         "section": "jobs" if is_job else "services",
         "counts": mirror.counts(service),
+        "restarts": count_restarts(tasks),
         "usage": service_usage(view).get(service.id, Usage()),
         "issues": view.issues_of(service.id),
         "update": update_badge(service),

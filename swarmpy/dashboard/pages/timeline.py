@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from bisect import bisect
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from swarmpy.dashboard.formatting import logs_link
@@ -12,15 +13,17 @@ from swarmpy.dashboard.pages.events import CRASH_ACTIONS, EventRow, event_rows, 
 from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.status import BadgeColor, version_badge
 from swarmpy.model.event import NodeEvent
+from swarmpy.model.failures import failure_times
 from swarmpy.model.history import HistoryEntry
 from swarmpy.model.issues import ClusterIssue, Severity
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
 from swarmpy.parsing.images import without_digest
 
 LOGS_BEFORE_S: Final = 300
 LOGS_AFTER_S: Final = 60
+SAME_FAILURE_S: Final = 5.0
+"""How far apart the times may be that a node and the managers record for one failure."""
 KINDS: Final = {"deploy": "Deploys", "crash": "Failures", "scale": "Scaling", "alert": "Alerts"}
 _DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis", "hook")
 
@@ -54,7 +57,7 @@ def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
     entries = [
         *map(_version_entry, versions.value or ()),
         *filter(None, map(_event_entry, event_rows(view, events))),
-        *_stored_failures(view, view.mirror.tasks_of(service.id), events),
+        *_stored_failures(view, service, events),
         *_unreported_issues(view.issues_of(service.id), events),
     ]
     entries.sort(key=lambda entry: -entry.at)
@@ -93,12 +96,21 @@ def _event_entry(row: EventRow) -> TimelineEntry | None:
     return TimelineEntry(event.at, kind, row.tone, f"The {event.kind} {row.summary}", row.details)
 
 
-def _stored_failures(view: PageContext, tasks: Iterable[Task], events: Iterable[NodeEvent]) -> Iterator[TimelineEntry]:
-    reported = {event.id for event in events if event.action in CRASH_ACTIONS}
+def _stored_failures(view: PageContext, service: Service, events: Sequence[NodeEvent]) -> Iterator[TimelineEntry]:
+    """Yield the failures that no event reports: those of kept tasks, and those of which only the time is left."""
+    tasks = view.mirror.tasks_of(service.id)
+    reported = {(event.id, event.at) for event in events if event.action in CRASH_ACTIONS}
+    reported_ids, known_times = {task_id for task_id, _ in reported}, [at for _, at in reported]
     for task in tasks:
-        if task.state in (TaskState.FAILED, TaskState.REJECTED) and task.id not in reported:
+        if task.state in (TaskState.FAILED, TaskState.REJECTED) and task.id not in reported_ids:
             title = f"{view.mirror.task_name(task)} failed"
+            known_times.append(task.status_at)
             yield TimelineEntry(task.status_at, "crash", BadgeColor.BAD, title, task.error, task.id)
+    known_times.sort()
+    for title, times in zip(("A task failed", "A task ran out of memory"), failure_times(tasks), strict=True):
+        for at in times:
+            if bisect(known_times, at - SAME_FAILURE_S) == bisect(known_times, at + SAME_FAILURE_S):
+                yield TimelineEntry(at, "crash", BadgeColor.BAD, title)
 
 
 def _unreported_issues(issues: Iterable[ClusterIssue], events: Iterable[NodeEvent]) -> Iterator[TimelineEntry]:

@@ -75,7 +75,7 @@ def editable_client(check=None):
         return SimpleNamespace(warnings=())
 
     client.services.get, client.services.update = returning(SimpleNamespace(service=service)), update
-    client.services.check = returning(check or SpecCheck())
+    client.services.check, client.alerts = returning(check or SpecCheck()), SimpleNamespace(add=update)
     return client, written
 
 
@@ -106,6 +106,8 @@ async def test_only_the_previewed_change_is_applied():
         ("edit-environment", {"variables": "A=" + "x" * 2**19}, "larger than 512 KiB"),
         ("create-token", {"ttl": "soon"}, "invalid duration"),
         ("create-token", {"ttl": "1d"}, "choose either a user"),
+        ("add-receiver", {"type": "json", "headers": "no colon"}, "write each header as NAME: VALUE"),
+        ("mute", {"kind": "stack", "for": "2"}, "did you mean 2s?"),
         ("create-user", {"role": "king"}, "the role must be one of"),
     ],
     ids=lambda value: str(value)[:30],

@@ -123,7 +123,7 @@ async def test_download_has_every_byte_and_notes_what_is_missing():
 async def test_timeline_merges_its_sources_and_links_to_logs():
     web = Service("s1", ServiceSpec(name="web"))
     failed = (Task(f"t{n}", "s1", 1, 1, "n1", state=TaskState.FAILED, status_at=n * 1000.0) for n in (2, 3))
-    client = FakeClient(web, *failed)
+    client = FakeClient(web, *failed, Task("t4", "s1", 1, 1, crash_times=(1500.0, 2000.5), oom_times=(3000.1,)))
     source = SourceRevision("1a2b3c4d" * 5, is_dirty=True)
     client.services.history = returning([HistoryEntry("h", "s1", 1, web.spec, 1000.0, source=source)])
     events = [
@@ -137,7 +137,7 @@ async def test_timeline_merges_its_sources_and_links_to_logs():
         html = unescape((await response.text()).partition('class="timeline"')[2].partition("</ol>")[0])
     assert re.findall("<b>(.*?)</b>", html) == [
         *("An issue began", "Scaled from 1 to 2", "web.1 ran out of memory", "web.1 failed"),
-        "Version 1 was deployed",
+        *("A task failed", "Version 1 was deployed"),
     ]
     assert "/logs?service=web&task=t2&until=2060&at=2000.000" in html
     assert "/logs?service=web&since=3700&until=4060&at=4000.000" in html

@@ -1,5 +1,6 @@
 """Pages, live updates and actions, against a fake client."""
 
+import asyncio
 import json
 from html.parser import HTMLParser
 from types import SimpleNamespace
@@ -7,17 +8,24 @@ from urllib.parse import quote
 
 import pytest
 from msgspec.structs import replace
+from yarl import URL
 
 from swarmpy.client import Change, Changes, Code, SwarmError
+from swarmpy.dashboard import server
 from swarmpy.dashboard.charts import CPU, draw_chart
+from swarmpy.dashboard.links import port_urls, route_url
 from swarmpy.dashboard.pages.events import select_events
 from swarmpy.dashboard.pages.services import TABS
 from swarmpy.dashboard.spec_changes import spec_changes
+from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.status import update_controls
 from swarmpy.model import spec
+from swarmpy.model.access import CallerIdentity, Grant, Role
+from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverStatus
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.backup import BackupPoint, BackupStatus
 from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.endpoints import ServicePort, Transport
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.history import HistoryEntry
 from swarmpy.model.hook import HookRun, HookState
@@ -27,10 +35,10 @@ from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.node import Node, NodeDescription, NodeSpec, Platform
 from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.release import ReleasePolicy, UpdateHook
-from swarmpy.model.route import RouteSpec
+from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
 from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.service import Endpoint, Service, UpdateStatus
 from swarmpy.model.states import ModeKind, MountType, NodeState, TaskState, UpdateState
 from swarmpy.model.stats import NodeStats, RouteStats, ServiceStats, StatsPoint, Usage
 from swarmpy.model.task import Task
@@ -96,6 +104,9 @@ def client_with_markup():
     client.backups = SimpleNamespace(list=returning([backed_up, BackupStatus(id=X, schedule=X, problem=X)]))
     moved = VolumeTransfer(id=X, volumes=(X,), node_name=X, old_node_id=X, old_node_name=X, error=X, created_at=1.0)
     client.transfers = SimpleNamespace(list=returning([moved]))
+    receiver = ReceiverStatus(X, X, X, last_error=X, stacks=(X,), severities=(X,), header_names=(X,))
+    mute = AlertMute(X, MuteKind.STACK, X, X, comment=X, created_by=X)
+    client.alerts = SimpleNamespace(list=returning([receiver]), mutes=returning([mute]))
     client.services.explain = returning((NodeVerdict("n1", X, (X,)),))
     traffic = RouteStats(route.address, responses_per_s={"2xx": 7.0, "5xx": 0.5}, latency_s=0.012)
     client.stats.services = returning([ServiceStats("s1", X, routes=(traffic,))])
@@ -135,7 +146,12 @@ async def test_markup_stays_text_and_secrets_stay_hidden():
         *(f"/services/{name}?tab={tab}" for tab in TABS),
         *(f"/stacks/{name}", "/jobs/s2", "/nodes/n1", "/configs/c1", "/volumes?node=n1", f"/services/gone{name}"),
         *("/services/s1?tab=terminal&task=t1", "/services/s1?tab=history&version=1"),
-        *("/logs", f"/logs?stack={name}&since={name}", f"/logs?service=gone{name}&task={name}&q={name}&{name}=1"),
+        *(
+            "/alerts",
+            "/logs",
+            f"/logs?stack={name}&since={name}",
+            f"/logs?service=gone{name}&task={name}&q={name}&{name}=1",
+        ),
         *(f"/search?q={name}", "/suggestions?q=injected"),
     ]
     async with dashboard(client_with_markup(), clock=FakeClock()) as (http, _, _):
@@ -154,6 +170,67 @@ async def test_a_release_offers_the_actions_that_apply():
     async with dashboard(FakeClient(canary), clock=FakeClock()) as (http, _, _):
         text = (await get(http, "/services/web")).text
     assert "Awaiting promotion" in text and "swarmpy service promote web" in text
+
+
+@pytest.mark.parametrize(
+    ("crashed_ago_s", "badge"), [((300,), "Healthy"), ((300, 200, 100), "Crashing"), ((9, 6, 3), "Crashing")]
+)
+async def test_a_service_that_keeps_crashing_is_not_healthy(crashed_ago_s, badge):
+    clock, count = FakeClock(), len(crashed_ago_s)
+    history = {"crash_times": tuple(clock.now() - ago_s for ago_s in crashed_ago_s), "total_restarts": count}
+    task = Task("t1", "id-web", 1, 1, "n1", state=TaskState.RUNNING, ready=True, **history)
+    client = FakeClient(named("web"), task, Node("n1", state=NodeState.READY))
+    async with dashboard(client, clock=clock) as (http, _, _):
+        assert f"{badge}{count} restart" in (await get(http, "/services")).text
+
+
+@pytest.mark.parametrize(
+    ("role", "offered"),
+    [
+        (Role.VIEWER, set()),
+        (Role.LOG_READER, {"logs"}),
+        (Role.OPERATOR, {"logs", "values", "config", "mute", "unmute"}),
+        (Role.DEPLOYER, {"logs", "values", "config", "mute", "unmute", "terminal", "edit"}),
+        (Role.ADMIN, {"logs", "values", "config", "mute", "unmute", "terminal", "edit", "receivers"}),
+    ],
+)
+async def test_each_role_is_offered_what_it_may_do(role, offered):
+    client = client_with_markup()
+    client.has_node, client.users = (
+        False,
+        SimpleNamespace(whoami=returning(CallerIdentity("a", (Grant(role, ("*",)),)))),
+    )
+    markers = {
+        "logs": ("/services/s1", "/logs?service="),
+        "terminal": ("/services/s1", "tab=terminal"),
+        "values": ("/services/s1?tab=environment&values=shown", "hunter2"),
+        "edit": ("/services/s1?tab=configuration", "edit-settings"),
+        "config": ("/configs/c1", "<h2>Content</h2>"),
+        "mute": ("/alerts", "open-mute"),
+        "unmute": ("/alerts", "open-unmute"),
+        "receivers": ("/alerts", "add-receiver"),
+    }
+    state, renderer = ClusterState(client, FakeClock()), server.Renderer("test", "swarmpy")
+    await state.identify()
+    await state.load()
+    async with asyncio.TaskGroup() as group:
+        queries, found = group.create_task(state.queries.run()), set()
+        for name, (path, marker) in markers.items():
+            await renderer.document(state, URL(path))  # waits for the page's queries
+            html = renderer.fragment(state, URL(path))[1]
+            assert not Document(html).names & {"injected", "style"}
+            found |= {name} if marker in html else set()
+        queries.cancel()
+    assert found == offered
+
+
+def test_routes_and_ports_link_to_their_applications():
+    routes = (RouteSpec("a.test", 80, "/api"), RouteSpec("a.test", 80, tls=TlsMode.OFF), RouteSpec("*.a.test", 80))
+    urls = [route_url(route, EdgeSpec(http_port=8080)) for route in routes]
+    assert urls == ["https://a.test/api", "http://a.test:8080/", ""]
+    ports = (ServicePort(80, 81), ServicePort(53, 53, Transport.UDP), ServicePort(90))
+    nodes = (Node("n1", state=NodeState.DOWN, addr="10.0.0.1"), Node("n2", state=NodeState.READY, addr="fd00::2"))
+    assert port_urls(named("web", endpoint=Endpoint(ports=ports)), nodes) == ["http://[fd00::2]:81"]
 
 
 async def test_routes_show_their_rates():

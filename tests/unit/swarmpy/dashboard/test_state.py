@@ -52,7 +52,7 @@ def test_badge_follows_tasks_and_nodes():
     pending = replace(NEW, state=TaskState.PENDING, pending_reason="no suitable node")
     for row in (NEW, pending, READY, Node("n1", state=NodeState.DOWN)):
         apply(mirror, WEB, row)
-        labels.append(service_badge(mirror, WEB).label)
+        labels.append(service_badge(mirror, WEB, 0.0).label)
     assert labels == ["Starting", "Down", "Healthy", "Down"]
 
 
