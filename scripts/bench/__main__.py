@@ -30,6 +30,7 @@ HELPER_MODULES: Final = frozenset(
         "application",
         "bare_worker",
         "cluster",
+        "developer",
         "dockers",
         "fleet",
         "load",
@@ -48,6 +49,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "autoscaling": {"busybox": "busybox-static", "haproxy": "haproxy"},
     "backup": {"busybox": "busybox-static", "restic": "restic"},
     "build": {"busybox": "busybox-static", "buildah": "buildah"},
+    "deploy": {"busybox": "busybox-static", "buildah": "buildah", "docker-registry": "docker-registry"},
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
     "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
@@ -58,6 +60,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "release": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
     "routes": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
     "upgrade": {"nginx": "nginx-light"},
+    "upload": {"busybox": "busybox-static", "buildah": "buildah"},
 }
 """The external programs that each benchmark needs, with their Debian packages."""
 

@@ -14,8 +14,7 @@ _FILE_BYTES: Final = 50_000
 _SOURCE_BYTES: Final = 10_000
 _DOCKERFILE: Final = f"""FROM {BASE}
 COPY version /app/version
-STOPSIGNAL SIGKILL
-CMD ["sleep", "86400"]
+CMD ["sh", "-c", "trap 'exit 0' TERM; sleep 86400 & wait"]
 """
 
 
@@ -37,6 +36,12 @@ class Application:
         )
         self.environ = {**os.environ, "CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(directory)}
         (directory / "config.json").write_text("{}")
+
+    def write_stack(self, source: str, replicas: int) -> str:
+        """Write a stack file whose one service has `source`, such as `build: .`, and return its path."""
+        path = self.context / "compose.yaml"
+        path.write_text(f"services:\n  web:\n    {source}\n    deploy: {{replicas: {replicas}}}\n")
+        return str(path)
 
     def edit(self) -> None:
         """Change the first line of the 10 kB source file."""

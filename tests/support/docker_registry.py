@@ -10,19 +10,25 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from scripts.cluster import blocking_until
+from scripts.cluster import NodeLocation, blocking_until
 from swarmpy.registry.credentials import Credentials
+from swarmpy.worker.machine.namespace import open_in
 from tests.support.ports import free_port
 
 USER: Final = Credentials("anna", "secret")
 HTPASSWD: Final = "anna:$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a\n"
 """`USER` with a bcrypt hash, the only kind that the registry accepts."""
+_LOOPBACK: Final = NodeLocation("127.0.0.1")
 
 
 class DockerRegistry:
-    """A registry process. Leaving the context stops it and deletes its data. Port 0 picks a free port."""
+    """A registry process. Leaving the context stops it and deletes its data. Port 0 picks a free port.
 
-    def __init__(self, *, password: bool = False, port: int = 0) -> None:
+    `location` puts it on a simulated host instead of the loopback address.
+    """
+
+    def __init__(self, *, password: bool = False, port: int = 0, location: NodeLocation = _LOOPBACK) -> None:
+        self._location = location
         self._password = password
         self._port = port
         self._directory = Path()
@@ -35,7 +41,7 @@ class DockerRegistry:
 
     def __enter__(self) -> Self:
         self._directory = Path(tempfile.mkdtemp(prefix="registry-"))
-        self.host = f"127.0.0.1:{self._port or free_port()}"
+        self.host = f"{self._location.address}:{self._port or free_port()}"
         (self._directory / "htpasswd").write_text(HTPASSWD)
         auth = f"auth: {{htpasswd: {{realm: tests, path: {self._directory}/htpasswd}}}}\n" if self._password else ""
         config = self._directory / "config.yml"
@@ -45,8 +51,10 @@ class DockerRegistry:
             f"http: {{addr: '{self.host}', secret: tests}}\n{auth}"
         )
         with (self._directory / "log").open("wb") as log:
-            self._process = subprocess.Popen(["docker-registry", "serve", str(config)], stdout=log, stderr=log)
-        blocking_until(self._is_responding, what="docker-registry answers")
+            self._process = subprocess.Popen(
+                [*self._location.nsenter, "docker-registry", "serve", str(config)], stdout=log, stderr=log
+            )
+        blocking_until(lambda: open_in(self._location.netns, self._is_responding), what="docker-registry answers")
         return self
 
     def __exit__(

@@ -1,0 +1,105 @@
+"""A developer's machine, which deploys from source to a swarm of simulated hosts through the user port."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import time
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from scripts.bench.application import BASE, Application
+from scripts.cluster import STOP_TASKS, Cluster, Namespaces, NodeLocation, until
+from scripts.cluster.node import PROGRAM
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from swarmpy.worker.machine.namespace import open_in
+
+STACK: Final = "shop"
+SERVICE: Final = f"{STACK}_web"
+CLIENT_HOST_NUMBER: Final = 100
+TIMEOUT_S: Final = 240.0
+_USER_PORT: Final = 2376
+
+
+@dataclass(frozen=True)
+class Deployment:
+    """The time from the end of a build until all tasks were replaced, and the bytes that left the client."""
+
+    seconds: float
+    sent_bytes: int
+
+
+class Host:
+    """Runs commands in a network namespace of its own, so that its interface counts all that they send."""
+
+    def __init__(self, location: NodeLocation, environ: Mapping[str, str]) -> None:
+        self.location, self.environ = location, dict(environ)
+
+    async def run(self, *command: str, mark: str = "") -> float:
+        """Run a command. Return the monotonic time of its last line that starts with `mark`, or else of its end."""
+        process = await asyncio.create_subprocess_exec(
+            *self.location.nsenter, *command, env=self.environ, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
+        assert process.stdout is not None, "it is a pipe"
+        lines, marked_at_s = [], 0.0
+        async for line in process.stdout:
+            lines.append(line.decode())
+            if mark and lines[-1].startswith(mark):
+                marked_at_s = time.monotonic()
+        if await process.wait() or (mark and not marked_at_s):
+            raise RuntimeError(f"`{' '.join(command)}` failed:\n{''.join(lines[-20:])}")
+        return marked_at_s or time.monotonic()
+
+    def sent_bytes(self) -> int:
+        """Return the bytes that the host's interface has sent, including all headers."""
+        table = open_in(self.location.netns, Path("/proc/thread-self/net/dev").read_text)
+        (row,) = (line.partition(":")[2].split() for line in table.splitlines() if line.split()[0].startswith("eth0:"))
+        return int(row[8])
+
+
+class Developer:
+    """Deploys an application with `stack deploy --build`, as a deployer of its stack, with one task on each node."""
+
+    def __init__(self, cluster: Cluster, host: Host, app: Application) -> None:
+        self.cluster, self._host, self._app = cluster, host, app
+
+    async def deploy_change(self) -> Deployment:
+        self._app.edit()
+        replicas, before_bytes = len(self.cluster.nodes), self._host.sent_bytes()
+        old_ids = {task.id for task in await self.cluster.client.tasks.list()}
+        deploy = ("stack", "deploy", "--build", "--builder=buildah", "--detach")
+        file = self._app.write_stack("build: .", replicas)
+        built_at_s = await self._host.run(str(PROGRAM), *deploy, "-c", file, STACK, mark="Built ")
+
+        async def are_replaced() -> bool:
+            running = await self.running_tasks()
+            return len(running) == replicas and old_ids.isdisjoint(task.id for task in running)
+
+        await until(are_replaced, what="all tasks are replaced", deadline_s=TIMEOUT_S)
+        return Deployment(time.monotonic() - built_at_s, self._host.sent_bytes() - before_bytes)
+
+    async def running_tasks(self) -> list[Task]:
+        return [task for task in await self.cluster.client.tasks.list() if task.state is TaskState.RUNNING]
+
+
+async def load_base(app: Application) -> None:
+    """Put the base image into the application's buildah storage."""
+    command = ("buildah", "pull", "--quiet", f"oci-archive:{app.base_archive}")
+    pulled = await asyncio.to_thread(subprocess.check_output, command, env=app.environ, text=True)
+    await asyncio.to_thread(subprocess.check_call, ("buildah", "tag", pulled.strip(), BASE), env=app.environ)
+
+
+@asynccontextmanager
+async def developer_with_swarm(app: Application, nodes: int) -> AsyncIterator[Developer]:
+    """Start a swarm with one manager, and a host that has nothing but a token for it."""
+    network = Namespaces()
+    async with Cluster(workers=nodes - 1, network=network, options=(*STOP_TASKS, "--containerd", "")) as cluster:
+        await cluster.manager.cli("swarm", "update", f"--user-port={_USER_PORT}")
+        token = await cluster.manager.cli("token", "create", "--role=deployer", f"--stack={STACK}", "dev")
+        access = {"SWARMPY_HOST": cluster.manager.address, "SWARMPY_TOKEN": token.out.strip()}
+        await until(lambda: _USER_PORT in cluster.manager.listening_ports(), what="the user port is open")
+        yield Developer(cluster, Host(network.locate(CLIENT_HOST_NUMBER), app.environ | access), app)
