@@ -47,7 +47,8 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
         return eligible[0]
     earlier = [one for one in view.find(TASKS, "place", task.place_key) if one.node_id]
     last = max(earlier, key=lambda one: one.created_at, default=None)
-    return None if last is None else find_awaited_node(view, service, last)  # no other node has the capacity
+    left = view.get(NODES, last.node_id) if last is not None and last.desired_reason else None
+    return left if left is not None and _is_away(left) else None  # no other node has the capacity
 
 
 def only_eligible_nodes(view: StoreView, service: Service) -> list[Node]:

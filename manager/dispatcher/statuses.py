@@ -63,6 +63,7 @@ class TaskStatusWriter:
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store, self._clock = store, clock
+        self._quotes = QuoteMasker()
         self._queue: asyncio.Queue[TaskStatusBatch] = asyncio.Queue()  # bounded by the bytes in it
         self._queued_bytes = 0
         self._has_capacity = asyncio.Event()
@@ -95,7 +96,7 @@ class TaskStatusWriter:
             # Go through the store even if nothing seems to change: the matching state may still be uncommitted, and the
             # store then waits for it, so that the acknowledgement is never early.
             reports = [(batch.node_id, report) for batch in batches for report in batch.reports]
-            await self._store.update_each(reports, partial(_write_status, QuoteMasker(), self._clock.now()))
+            await self._store.update_each(reports, partial(_write_status, self._quotes, self._clock.now()))
             for batch in batches:
                 batch.committed()
         finally:

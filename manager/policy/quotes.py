@@ -6,6 +6,8 @@ so that reports from workers of older releases are covered.
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from swarmpy.legacy_messages import UNHEALTHY_PREFIX
@@ -18,21 +20,26 @@ from swarmpy.model.task import Task, TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.security import sealing
 
+_MAX_CACHED_VERSIONS: Final = 8
+
 
 class QuoteMasker:
-    """Masks the output of tasks. It remembers the decrypted values, so use one for a single batch of writes."""
+    """Masks the output of tasks. It caches the values of a few versions, since large secrets are slow to split."""
 
     def __init__(self) -> None:
-        self._by_version: dict[str, ValueMasker | None] = {}
+        self._by_version: dict[str, ValueMasker] = {}
 
     def mask(self, view: StoreView, task: Task, output: str) -> str:
         """Return a line of a task's output without its values, or only `HIDDEN` if those can no longer be read."""
         if not output:
             return output
-        if task.service_version_id not in self._by_version:
-            self._by_version[task.service_version_id] = _read_values(view, task.service_version_id)
-        masker = self._by_version[task.service_version_id]
-        return HIDDEN if masker is None else masker.mask(output)
+        masker = self._by_version.pop(task.service_version_id, None) or _read_values(view, task.service_version_id)
+        if masker is None:
+            return HIDDEN
+        self._by_version[task.service_version_id] = masker
+        if len(self._by_version) > _MAX_CACHED_VERSIONS:
+            del self._by_version[next(iter(self._by_version))]
+        return masker.mask(output)
 
     def mask_status(self, view: StoreView, task: Task, status: TaskStatus) -> TaskStatus:
         """Return a status with the output of the task's program and of its checks masked."""

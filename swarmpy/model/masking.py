@@ -13,6 +13,7 @@ A value that the program has transformed in any other way, such as by hashing or
 
 from __future__ import annotations
 
+import bisect
 import json
 import re
 from collections.abc import Iterable, Iterator
@@ -34,20 +35,43 @@ _TRUNCATION_MARK: Final = " ..."
 
 
 class ValueMasker:
-    """Replaces the given values, and recognizable parts of them, with `HIDDEN`."""
+    """Replaces the given values, and recognizable parts of them, with `HIDDEN`.
+
+    The time to mask a text depends on its length, and hardly on the number or size of the values.
+    """
 
     def __init__(self, values: Iterable[str]) -> None:
         self._parts = {part for value in values for part in _parts(value) if part}
+        self._sorted = sorted(self._parts)
+        self._first_characters = {part[0] for part in self._parts}
 
     def mask(self, text: str) -> str:
         """Return one line of sanitized text without the values."""
-        spans = sorted(span for part in self._parts if part[:_SHORT] in text for span in _occurrences(part, text))
-        pieces, position = list[str](), 0
-        for start, end in spans:
-            if start > position or not pieces:
-                pieces += [text[position:start], HIDDEN]
-            position = max(position, end)
-        return "".join(pieces) + text[position:]
+        pieces, copied, start = list[str](), 0, 0
+        while start < len(text):
+            length = self._match_length(text, start) if text[start] in self._first_characters else 0
+            if length:
+                if start > copied or not pieces:
+                    pieces += [text[copied:start], HIDDEN]
+                copied = max(copied, start + length)
+            start += max(1, length - _LONG_PREFIX)  # another value may overlap this one
+        return "".join(pieces) + text[copied:]
+
+    def _match_length(self, text: str, start: int) -> int:
+        """Return how many characters from `start` on must be masked."""
+        rest = text[start:]
+        index = bisect.bisect(self._sorted, rest)  # the longest common prefix is with a neighbor
+        neighbors = self._sorted[max(0, index - 1) : index + 1]
+        common = max(_common_length(part, rest) for part in neighbors)
+        if common >= _LONG_PREFIX or common >= max(_SHORT, len(rest.removesuffix(_TRUNCATION_MARK))):
+            return common
+        starts_word = not _continues_word(text[max(0, start - 2) : start][::-1])
+        for length in range(common, 0, -1):
+            if rest[:length] in self._parts and (
+                length >= _SHORT or (starts_word and not _continues_word(rest[length:]))
+            ):
+                return length
+        return 0
 
 
 def _parts(value: str) -> Iterator[str]:
@@ -62,21 +86,9 @@ def _parts(value: str) -> Iterator[str]:
                 yield from (" ".join(piece.split()), quote(piece, safe="", errors="replace"), json.dumps(piece)[1:-1])
 
 
-def _occurrences(part: str, text: str) -> Iterator[tuple[int, int]]:
-    start, last = text.find(part[:_SHORT]), len(text.removesuffix(_TRUNCATION_MARK))
-    while start >= 0:
-        end = start + _common_length(part, text[start : start + len(part)])
-        if len(part) < _SHORT:
-            is_match = not _continues_word(text[max(0, start - 2) : start][::-1]) and not _continues_word(text[end:])
-        else:
-            is_match = end - start >= min(len(part), _LONG_PREFIX) or end >= last
-        if is_match:
-            yield start, end
-        start = text.find(part[:_SHORT], end if end - start >= _LONG_PREFIX else start + 1)
-
-
 def _common_length(one: str, other: str) -> int:
-    return next((index for index, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), len(other))
+    pairs = enumerate(zip(one, other, strict=False))
+    return next((index for index, (a, b) in pairs if a != b), min(len(one), len(other)))
 
 
 def _continues_word(neighbor: str) -> bool:

@@ -40,7 +40,7 @@ async def webhook_server(tls=None) -> AsyncIterator[WebhookServer]:
     runner = web.ServerRunner(web.Server(server.handle, access_log=None))
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
-    server.url = f"{'https' if tls else 'http'}://127.0.0.1:{runner.addresses[0][1]}"
+    server.url = f"{'https://localhost' if tls else 'http://127.0.0.1'}:{runner.addresses[0][1]}"
     try:
         yield server
     finally:

@@ -5,6 +5,7 @@
 3. While one member of a quorum is missing, we stop no other.
 4. Success means done.
 5. Status agrees with traffic.
+6. Only a program that fails counts as a crash, never a deploy, a drain or a reboot.
 
 `operations.py` checks the parts of rules 1 and 4 that concern a single command.
 """
@@ -70,6 +71,7 @@ async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
     await _check_data_issues(cluster, model)
     _check_waiting_clients(cluster, model)
     await _check_status(cluster)
+    _check_crashes(cluster)
 
 
 def _check_live_settings(cluster: SimulatedCluster, model: Model) -> None:
@@ -82,6 +84,12 @@ def _check_live_settings(cluster: SimulatedCluster, model: Model) -> None:
 async def _check_data_issues(cluster: SimulatedCluster, model: Model) -> None:
     reported = {issue.name for issue in await cluster.issues() if issue.condition == Condition.DATA_LEFT_BEHIND}
     assert reported == model.left_behind, f"rule 2: {model.left_behind} left data behind, but issues name {reported}"
+
+
+def _check_crashes(cluster: SimulatedCluster) -> None:
+    for task in cluster.store.view().all(TASKS):
+        if any(at > task.created_at for at in task.crash_times):  # earlier ones are inherited
+            assert task.exit_code == 1, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
 
 
 def _check_waiting_clients(cluster: SimulatedCluster, model: Model) -> None:

@@ -209,3 +209,15 @@ async def test_markdown_in_a_cause_stays_text(rig):
     async with rig.leading():
         await rig.set_node(replace(DOWN, message="` [click](http://x)"), for_s=4)
     assert "\nCause: `' [click](http://x)`\n" in rig.sent("text")[0]
+
+
+async def test_a_nodes_mute_covers_a_service_that_fits_nowhere_else_after_a_drain(rig):
+    await put(rig.store, NODES, OTHER)
+    evicted = {"state": TaskState.SHUTDOWN, "desired_state": TaskState.SHUTDOWN, "desired_reason": "node is drained"}
+    await add_service(rig, "shop_web", "node.id!=none", node_id="n1", **evicted)
+    await put(rig.store, TASKS, Task(id="next", service_id="shop_web", spec_version=1, slot=1, created_at=1, **PENDING))
+    await put(rig.store, NODES, replace(UP, spec=DRAINED.spec))
+    created = await mute(rig, "node", "node1")
+    (issue,) = rig.loop.list_issues()
+    assert issue.cause.endswith("it waits for node node1, which is set to drain")
+    assert issue.muted_until == created.expires_at

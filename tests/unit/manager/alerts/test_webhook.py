@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sys
+import time
 from urllib.parse import quote
 
 import pytest
 
 from swarmpy.manager.alerts.messages import WebhookMessage
 from swarmpy.manager.alerts.webhook import HttpWebhookSender, WebhookDeliveryError, WebhookEndpoint
+from swarmpy.security.server_certificates import issue_internal, new_internal_root
+from swarmpy.security.tls_server import server_context
 from tests.support.webhook_server import webhook_server
 
 MESSAGE = WebhookMessage("m1", b'{"a": 1}')
@@ -81,3 +84,15 @@ async def test_headers_are_sent_and_a_reply_is_quoted_without_them():
     assert (caught.value.reason, caught.value.body) == ("HTTP status 400", "no such key <hidden> at /400/<hidden>")
     request, _ = server.requests[-1]
     assert {name: request.headers.getall(name) for name in headers} == {k: [v] for k, v in headers.items()}
+
+
+async def test_a_private_ca_is_trusted_only_if_it_is_given():
+    root, other = (new_internal_root(name, time.time()) for name in ("one", "other"))
+    certificate = issue_internal(root, "localhost", time.time())
+    async with webhook_server(server_context(certificate.chain_pem + certificate.key_pem)) as server:
+        sender = HttpWebhookSender({})
+        for ca_pem in ("", other.cert_pem.decode()):
+            with pytest.raises(WebhookDeliveryError, match="not trusted"):
+                await sender.send(WebhookEndpoint(server.url, ca_pem=ca_pem), MESSAGE)
+        await sender.send(WebhookEndpoint(server.url, ca_pem=root.cert_pem.decode()), MESSAGE)
+    assert len(server.requests) == 1

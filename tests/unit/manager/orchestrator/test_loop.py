@@ -10,6 +10,9 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import CLUSTERS
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
 from swarmpy.model.spec import ContainerSpec, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import (
     Availability,
@@ -22,7 +25,7 @@ from swarmpy.model.states import (
 )
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
-from tests.support.store import FakeProposer, running_store
+from tests.support.store import FakeProposer, put, running_store
 
 NODES = ("a", "b", "c")
 
@@ -350,3 +353,24 @@ async def test_losing_the_log_ends_the_loop() -> None:
         (error,) = caught.value.exceptions
         assert isinstance(error, SwarmError)
         assert error.code is Code.UNAVAILABLE
+
+
+async def test_restarts_and_failure_times_follow_a_replica_until_its_version_changes() -> None:
+    async with running_store() as store:
+        await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
+        cluster = await new_cluster(store)
+        async with run_control_loops(orchestrator(cluster)):
+            await cluster.create_service(service_spec(replicas=1))
+            await cluster.settle()
+            await cluster.rewrite_statuses("web", crash_times=(1.0,), oom_times=(2.0,))
+            await cluster.end_task(cluster.running("web")[0].id)
+            await cluster.settle()
+            await cluster.change_node(cluster.running("web")[0].node_id, availability=Availability.DRAIN)
+            await cluster.settle()
+            (moved,) = cluster.running("web")
+            assert (moved.total_restarts, moved.crash_times, moved.oom_times) == (1, (1.0,), (2.0,))
+            changed = TaskSpec(container=ContainerSpec(command=("other",)))
+            await cluster.update_service("web", msgspec.structs.replace(service_spec(replicas=1), task=changed))
+            await cluster.settle()
+            (updated,) = cluster.running("web")
+            assert (updated.total_restarts, updated.crash_times, updated.oom_times) == (0, (), ())

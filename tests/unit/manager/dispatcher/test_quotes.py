@@ -1,0 +1,70 @@
+"""A stored status never has the environment values or secrets of its service."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from swarmpy.manager.api.payloads import encrypt_if_secret, seal
+from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
+from swarmpy.manager.store.tables import CLUSTERS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
+from swarmpy.manager.store.view import get_cluster
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.payloads import Payload
+from swarmpy.model.secret import Secret, SecretSpec
+from swarmpy.model.service import ServiceVersion
+from swarmpy.model.spec import ContainerSpec, FileReference, TaskSpec
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task, TaskStatus
+from swarmpy.reasons import Reason
+from tests.support.clock import FakeClock, settle
+from tests.support.cluster import run_control_loops
+from tests.support.store import running_store
+
+FAILED = {"state": TaskState.FAILED, "exit_code": 1}
+
+
+async def stored(status, *, payload="key.2", level=features.LEVEL):
+    """Return the task after its worker has reported `status`. `payload` is the version of the secret that it uses."""
+    container = ContainerSpec(
+        env=("PW=topsecret", "N=1", "KIND=memory"), secrets=(FileReference("key", payload=payload),)
+    )
+
+    def set_up(tx):
+        secret = Secret(id="key", spec=SecretSpec(name="key", data=b"new-key\n"), number=2)
+        tx.create(SECRETS, encrypt_if_secret(tx, secret, os.urandom))
+        tx.create(PAYLOADS, Payload("key.1", seal(get_cluster(tx).data_key, "key.1", b"old-key", os.urandom)))
+        tx.create(SERVICE_VERSIONS, ServiceVersion("s.1", "s", 1, "web", TaskSpec(container=container)))
+        tx.create(TASKS, Task(id="t", service_id="s", spec_version=1, slot=1, node_id="n", state=TaskState.RUNNING))
+
+    async with running_store() as store:
+        await store.update(lambda tx: tx.create(CLUSTERS, Cluster(id="c", feature_level=level)))
+        await store.update(set_up)
+        writer = TaskStatusWriter(store, FakeClock())
+        async with run_control_loops(writer):
+            await writer.put(TaskStatusBatch("n", (TaskStatusReport("t", status),), lambda: None))
+            await settle()
+        return store.view().get(TASKS, "t")
+
+
+@pytest.mark.parametrize(
+    ("payload", "output"),
+    [("key.2", "<hidden>, <hidden> or old-key"), ("key.1", "<hidden>, new-key or <hidden>"), ("gone.1", "<hidden>")],
+)
+async def test_a_quoted_line_has_no_environment_value_or_secret(payload, output):
+    status = TaskStatus(**FAILED, error="exited with code 1: topsecret, new-key or old-key")
+    assert (await stored(status, payload=payload)).error == f"exited with code 1: {output}"
+
+
+async def test_the_output_of_a_check_is_masked_and_a_nodes_own_message_is_not():
+    checked = await stored(TaskStatus(state=TaskState.RUNNING, not_ready_reason="unhealthy: -p topsecret"))
+    assert checked.not_ready_reason == "unhealthy: -p <hidden>"
+    killed = TaskStatus(**FAILED, error="out of memory: killed at limit 1 GiB", reason=Reason.OUT_OF_MEMORY)
+    assert (await stored(killed)).error == killed.error
+
+
+async def test_below_the_feature_level_quotes_are_masked_but_no_history_is_stored():
+    task = await stored(TaskStatus(**FAILED, error="exited with code 1: topsecret", oom_kills=1), level=7)
+    assert (task.error, task.oom_kills, task.crash_times, task.oom_times) == ("exited with code 1: <hidden>", 0, (), ())
