@@ -399,14 +399,14 @@ class TaskRuntime:
     @asynccontextmanager
     async def serve_images(self, identity: Callable[[], Identity]) -> AsyncIterator[int]:
         """Serve swarm images to other nodes during the block, and yield the port; 0 if this node cannot."""
-        if self.containers is None:
+        if self.containers is None or (copies := self.image_copies) is None:
             yield 0
             return
         from swarmpy.worker.holder.server import ImagePeerServicer, serve_peers
 
         await self.runner.recovered.wait()
         taken = {one.port for status in self.runner.statuses.values() for one in status.host_ports}
-        servicer = ImagePeerServicer(self.containers.client, self.connection, identity().cluster_id)
+        servicer = ImagePeerServicer(self.containers.client, self.connection, identity().cluster_id, copies.report)
         async with serve_peers(servicer, identity, self._node_env.data_addr, taken) as port:
             yield port
 

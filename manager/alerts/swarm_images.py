@@ -34,7 +34,7 @@ def _issue(view: StoreView, service: Service, image: SwarmImage, *, is_current: 
     which = "its image" if is_current else "the image of an earlier version"
     causes = [f"{image.id} is only on node {ready[0]}" if ready else f"no node that is up holds {image.id}"]
     causes += [f"its holder {name} is down" for name in down]
-    if image.new_holder or image.problem:
+    if (image.new_holder or image.problem) and (ready or not down):
         causes.append(image.problem or "another node is fetching a copy")
     other_fix = "have another node up, with free disk space" if ready else "upload the image again"
     if not ready and not is_current:

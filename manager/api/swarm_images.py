@@ -27,7 +27,6 @@ from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_l
 from swarmpy.manager.store.watch import CompactedError
 from swarmpy.model import features
 from swarmpy.model.access import Role
-from swarmpy.model.node import Node
 from swarmpy.model.quota import quota_on
 from swarmpy.model.swarm_image import DEFAULT_QUOTA_BYTES, DOMAIN, SwarmImage, SwarmImageStatus
 from swarmpy.rpc.convert import fill
@@ -74,7 +73,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             await self._store.update(partial(self._store_upload, image, ""))
             return pb.BeginUploadResponse(image_id=image.id)
         check_platforms(view, image)
-        failures: list[tuple[Node, SwarmError]] = []
+        failures: list[SwarmError] = []
         for node in plan.rank_nodes(view, stored or image)[: plan.MAX_ATTEMPTS]:
             await self._store.update(partial(self._store_upload, image, node.id))
             try:
@@ -83,7 +82,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
                     missing = await calls.image_copies.prepare(image, request.documents, known)
                 return pb.BeginUploadResponse(image_id=image.id, node_id=node.id, missing=missing)
             except SwarmError as error:
-                failures.append((node, error))
+                failures.append(error)
         if stored is None and failures:
             await self._store.update(lambda tx: _discard_unfinished(tx, image.id))
         raise _no_node_error(image, failures)
@@ -201,11 +200,11 @@ def _discard_unfinished(tx: Transaction, image_id: str) -> None:
         tx.delete(SWARM_IMAGES, image_id)
 
 
-def _no_node_error(image: SwarmImage, failures: Sequence[tuple[Node, SwarmError]]) -> SwarmError:
+def _no_node_error(image: SwarmImage, failures: Sequence[SwarmError]) -> SwarmError:
     if not failures:
         return precondition(
             f"no node can hold {image.id}: that needs a node that is up, runs containers, and has a release with swarm "
             "images; see `swarmpy node ls`, and upgrade older nodes with `swarmpy swarm upgrade`"
         )
-    reasons = "; ".join(f"node {node.name}: {error.message}" for node, error in failures)
-    return SwarmError(failures[0][1].code, f"no node could take the image: {reasons}", retryable=False)
+    reasons = "; ".join(error.message for error in failures)  # each names its node
+    return SwarmError(failures[0].code, f"no node could take the image: {reasons}", retryable=False)

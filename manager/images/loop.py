@@ -112,7 +112,7 @@ class ImageReplicator:
         except SwarmError as error:
             _log.warning("swarm_image_copy_failed", image=image.id, node=node.name, reason=error.message)
             self._failed_at_s[node.id] = self._clock.monotonic()
-            return f"node {node.name} could not take a copy: {error.message}"
+            return f"a copy failed: {error.message}"  # the message names the node
         _log.info("swarm_image_copied", image=image.id, node=node.name)
         self._failed_at_s.pop(node.id, None)
         await self._change(

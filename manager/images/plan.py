@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.swarm_images import can_hold, holders, nodes_with_tasks, ready_holders
+from swarmpy.manager.policy.swarm_images import can_hold, has_task_with, holders, nodes_with_tasks, ready_holders
 from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.node import Node
@@ -35,12 +35,13 @@ def rank_nodes(view: StoreView, image: SwarmImage) -> list[Node]:
     """Return the nodes that could take a copy now, best first. The best already have most of its layers."""
     running, sizes = nodes_with_tasks(view), {layer.digest: layer.size_bytes for layer in image.layers}
     shared: defaultdict[str, set[str]] = defaultdict(set)
-    for other in view.find(SWARM_IMAGES, "stack", image.stack):
+    stack_images = view.find(SWARM_IMAGES, "stack", image.stack)
+    for other in stack_images:
         digests = sizes.keys() & {layer.digest for layer in other.layers}
         for node_id in (*other.holders, other.upload_node, *running.get(other.id, ())):
             shared[node_id] |= digests
     held = Counter(node_id for other in view.all(SWARM_IMAGES) for node_id in other.holders)
-    with_stack = {node_id for other in view.find(SWARM_IMAGES, "stack", image.stack) for node_id in other.holders}
+    with_stack = {node_id for other in stack_images for node_id in other.holders}
 
     def rank(node: Node) -> tuple[bool, bool, int, bool, bool, int, str]:
         shared_bytes = sum(sizes[digest] for digest in shared[node.id])
@@ -91,7 +92,7 @@ def readable_digests(view: StoreView, image: SwarmImage, node_id: str) -> set[st
     """Return the blobs of an image that a node may fetch, or None if it has no business with the image."""
     if not image.is_complete:
         return known_layers(view, image) if node_id == image.upload_node else None
-    if node_id in _keepers(image) or node_id in nodes_with_tasks(view).get(image.id, ()):
+    if node_id in _nodes_with_blobs(image) or has_task_with(view, node_id, image):
         return {blob.digest for blob in image.blobs}
     return None
 
@@ -122,12 +123,12 @@ def blobs_to_keep(view: StoreView, node_id: str) -> Mapping[str, set[str]]:
     """Return the digests that a node must keep, by stack."""
     kept: defaultdict[str, set[str]] = defaultdict(set)
     for image in view.all(SWARM_IMAGES):
-        if node_id in _keepers(image):
+        if node_id in _nodes_with_blobs(image):
             kept[image.stack].update(blob.digest for blob in image.blobs)
     return kept
 
 
-def _keepers(image: SwarmImage) -> tuple[str, ...]:
+def _nodes_with_blobs(image: SwarmImage) -> tuple[str, ...]:
     return (*image.holders, image.upload_node, image.new_holder)
 
 

@@ -52,6 +52,15 @@ def nodes_with_tasks(view: StoreView) -> dict[str, set[str]]:
     return dict(nodes)
 
 
+def has_task_with(view: StoreView, node_id: str, image: SwarmImage) -> bool:
+    """Return whether a node has a task with an image that has not stopped."""
+    version_ids = {
+        task.service_version_id for task in view.find(TASKS, "node_id", node_id) if not task.state.is_stopped
+    }
+    versions = (view.get(SERVICE_VERSIONS, one) for one in version_ids)
+    return any(version is not None and version.task.container.image == image.id for version in versions)
+
+
 def _live_tasks(view: StoreView) -> Iterator[Task]:
     """Yield the tasks with swarm images that have not stopped."""
     versions = {

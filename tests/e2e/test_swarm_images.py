@@ -29,8 +29,8 @@ def version(text):
     return busybox_image(files=[Entry("version", text)])
 
 
-def blob_file(node, image):
-    return node.state_dir / "containerd/root/io.containerd.content.v1.content/blobs/sha256" / image.digest[7:]
+def blob_file(node, digest):
+    return node.state_dir / "containerd/root/io.containerd.content.v1.content/blobs/sha256" / digest[7:]
 
 
 async def refusal(call):
@@ -81,7 +81,16 @@ async def test_an_image_is_uploaded_once_and_survives_prunes_and_its_holders():
         image_id = second.status.image.id
         outsider = await swarm.manager.cli("image", "pull", image_id, check=False)
         assert "only the images of its own service tasks" in outsider.err
+        for node in swarm.workers:
+            layer = blob_file(node, second.status.image.layers[1].digest)
+            layer.write_bytes(bytes(layer.stat().st_size))
         await client.services.create(web(image_id, swarm.manager))
+
+        async def is_reported_as_lost():
+            return second.status.image.digest not in {image.digest for image in await images.available("shop")}
+
+        await swarm.until(is_reported_as_lost, what="the holders have found their copies damaged")
+        assert (await upload(client, "shop", version(b"2"))).sent_layers == 1
         (task,) = await swarm.running("shop_web", 1)
         assert swarm.run_in(task, "cat", "/version").stdout == "2"
 
@@ -93,11 +102,11 @@ async def test_an_image_is_uploaded_once_and_survives_prunes_and_its_holders():
 
         await swarm.until(has_new_holders, what="the lost copies are replaced")
         listed = (await swarm.manager.cli("image", "ls", "--swarm", "shop")).out
-        assert re.search(rf"shop/web +{second.status.image.digest[7:19]} .* {other.name}, .* shop_web", listed)
+        assert re.search(rf"shop/web +{second.status.image.digest[7:19]} .* node., node. +shop_web", listed)
         in_use = await swarm.manager.cli("image", "rm", "--swarm", image_id, check=False)
         assert "is used by service shop_web" in in_use.err
         await swarm.manager.cli("image", "rm", "--swarm", f"shop/web@{first.status.image.digest[7:19]}")
 
-        assert blob_file(lost, second.status.image).exists()
+        assert blob_file(lost, first.status.image.digest).exists()
         await lost.cli("image", "prune", "--all", "--force")
-        assert not blob_file(lost, second.status.image).exists()
+        assert not blob_file(lost, first.status.image.digest).exists()

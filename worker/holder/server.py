@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Container
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -30,9 +32,19 @@ _log: Final = structlog.get_logger()
 
 
 class ImagePeerServicer(swarm_images_pb2_grpc.ImagePeerServicer):
-    """Sends a blob to any node that the leader allows to read it."""
+    """Sends a blob to any node that the leader allows to read it, and deletes one that turns out to be damaged.
 
-    def __init__(self, client: ContainerdConnection, managers: ManagerConnection, cluster_id: str) -> None:
+    `report` tells the leader which blobs this node has.
+    """
+
+    def __init__(
+        self,
+        client: ContainerdConnection,
+        managers: ManagerConnection,
+        cluster_id: str,
+        report: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._report = report
         self._client, self._managers, self._cluster_id = client, managers, cluster_id
 
     async def ReadBlob(self, request: pb.ReadBlobRequest, context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler
@@ -45,8 +57,13 @@ class ImagePeerServicer(swarm_images_pb2_grpc.ImagePeerServicer):
             await swarm_images_pb2_grpc.ImageDirectoryStub(channel).AuthorizeRead(query, timeout=CALL_DEADLINE_S)
 
         await self._managers.request(authorize)
+        found = hashlib.sha256()
         async for data in self._client.content.read(request.digest, request.offset):
-            await context.write(pb.BlobChunk(data=data))
+            await asyncio.gather(context.write(pb.BlobChunk(data=data)), asyncio.to_thread(found.update, data))
+        if not request.offset and f"sha256:{found.hexdigest()}" != request.digest:
+            _log.error("swarm_image_blob_damaged", image=request.image_id, digest=request.digest)
+            await self._client.content.delete(request.digest)
+            await self._report()  # the leader then replaces this copy
 
 
 @asynccontextmanager

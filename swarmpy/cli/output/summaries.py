@@ -8,9 +8,11 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.output.table import shorten
+from swarmpy.ids import short_id
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, host_mode_ports
 from swarmpy.model.release_progress import awaited_action, release_stage
 from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
+from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.parsing.images import without_digest
 from swarmpy.parsing.ports import format_port as shown_port
 
@@ -32,6 +34,9 @@ def image_or_command(task: TaskSpec, *, no_trunc: bool = False) -> str:
     """Return a container task's image, or a process task's command line."""
     if task.runtime is Runtime.CONTAINER:
         image = task.container.image
+        if is_swarm_image(image) and not no_trunc:  # only its digest tells its versions apart
+            name, _, digest = image.partition("@")
+            return f"{name}@{short_id(digest)}"
         return image if no_trunc else without_digest(image)
     line = " ".join(map(_quote, (*task.container.command, *task.container.args)))
     return line if no_trunc else shorten(line, COMMAND_WIDTH)

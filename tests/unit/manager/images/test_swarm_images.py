@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
@@ -73,7 +74,7 @@ class ImageSwarm(FakeCluster):
 
     async def hold(self, node_id, image):
         if node_id in self.full:
-            raise SwarmError(Code.RESOURCE_EXHAUSTED, "the disk is full")
+            raise SwarmError(Code.RESOURCE_EXHAUSTED, f"node {node_id}: the disk is full")
 
     async def begin(self, image, stack="shop", caller=LOCAL_ADMIN):
         with acting_as(caller):
@@ -160,6 +161,23 @@ async def test_copies_follow_drains_failures_and_removals():
         assert swarm.holders(image_id) == "ca"
 
 
+@pytest.mark.parametrize("seed", range(5))
+async def test_random_drains_and_failures_end_with_two_copies_and_never_drop_the_last(seed):
+    rng = random.Random(seed)
+    async with image_swarm("abcde") as swarm:
+        image_ids = [await swarm.push(built(top)) for top in (b"1", b"2")]
+        for _ in range(25):
+            state, availability = rng.choice((NodeState.READY, NodeState.DOWN)), rng.choice(list(Availability))
+            await swarm.set_node(rng.choice("abcde"), state=state, availability=availability)
+            up = {node.id for node in swarm.store.view().all(NODES) if node.state is NodeState.READY}
+            for holders in map(swarm.holders, image_ids):
+                assert len(holders) >= 2
+                assert len(up.intersection(holders)) >= min(2, len(up)) or up.isdisjoint(holders)
+        for name in "abcde":
+            await swarm.set_node(name, state=NodeState.READY, availability=Availability.ACTIVE)
+        assert [len(swarm.holders(image_id)) for image_id in image_ids] == [2, 2]
+
+
 async def test_full_nodes_are_skipped_and_tried_again_later():
     async with image_swarm() as swarm:
         swarm.full = set("abc")
@@ -168,7 +186,7 @@ async def test_full_nodes_are_skipped_and_tried_again_later():
         assert not swarm.image_ids()
         swarm.full = set("ab")
         response = await swarm.commit(built())
-        assert "node a could not take a copy: the disk is full" in response.warnings[0]
+        assert "a copy failed: node a: the disk is full" in response.warnings[0]
         swarm.full = {"a"}
         await swarm.clock.advance(RETRY_DELAY_S + POLL_INTERVAL_S)
         assert swarm.holders(response.status.image.id) == "cb"
