@@ -8,33 +8,41 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, aclosing, asynccontextmanager
+from contextlib import ExitStack, aclosing
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from swarmpy.api.v1 import control_pb2, dispatcher_pb2, logs_pb2_grpc
 from swarmpy.api.v1 import logs_pb2 as pb
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, invalid, not_found
+from swarmpy.errors import invalid, not_found
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.log_results import MAX_LAST_BYTES, Entry, NodeLogRequests, NodeResult, last_entries, merge
-from swarmpy.manager.api.logs import LogSubscriptionBroker, TaskSelection, subscribe_to_tasks
-from swarmpy.manager.api.resolve import find_service, find_task
+from swarmpy.manager.api.logs import LogSubscriptionBroker, TaskSelection, find_service_or_task, subscribe_to_tasks
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Grant, Role
-from swarmpy.model.logs.search import FoundLine, LoggedTask, LogQuery, LogSelector, check_search, paginate
+from swarmpy.model.logs.search import (
+    MIN_ID_PREFIX,
+    FoundLine,
+    LoggedTask,
+    LogQuery,
+    LogSelector,
+    check_search,
+    paginate,
+)
 from swarmpy.model.node import Capability
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
-MAX_REF_CHARACTERS = 256
+MAX_REF_CHARACTERS: Final = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +72,6 @@ class _Subject:
         service = view.get(SERVICES, task.service_id)
         return task.id == self.task_id or (service is not None and self._has(service))
 
-    def selector(self, view: StoreView) -> LogSelector:
-        grants = tuple(Grant(grant.role, grant.stacks) for grant in current_caller().grants)
-        return LogSelector(frozenset(task.id for task in self.tasks(view)), self.ref, self.stack, grants)
-
     def _has(self, service: Service) -> bool:
         is_named = service.stack == self.stack if self.stack else service.name == self.name
         return (is_named or service.id == self.service_id) and current_caller().may(Role.LOG_READER, service.stack)
@@ -92,10 +96,12 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
 
     async def SearchLogs(self, request: pb.SearchLogsRequest, context: Any) -> AsyncIterator[pb.SearchLogsResponse]:  # noqa: N802  # gRPC's name
         subject = _resolve(self._store.view(), request.ref, request.stack)
-        query = _to_query(request, subject.selector(self._store.view()))
+        query, started_at = _to_query(request), self._clock.now()
         yield pb.SearchLogsResponse()  # tells the client that it has reached the leader
-        started_at = self._clock.now()
-        async with self._ask_nodes(dispatcher_pb2.LogRequest(search=msgspec.msgpack.encode(query))) as results:
+        with ExitStack() as open_requests:
+            results = await self._ask_nodes(subject, query, open_requests)
+            if not _is_found(subject, results) and (prefixed := _find_in_store(self._store.view(), request.ref)):
+                subject, results = prefixed, await self._ask_nodes(prefixed, query, open_requests)
             _require_found(subject, results)
             async with aclosing(self._stored_lines(results, query.last)) as responses:
                 async for response in responses:
@@ -114,23 +120,26 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
 
     async def PurgeLogs(self, request: pb.PurgeLogsRequest, context: Any) -> pb.PurgeLogsResponse:  # noqa: N802  # the same
         subject = _resolve(self._store.view(), request.ref, "")
-        selector = msgspec.msgpack.encode(subject.selector(self._store.view()))
-        async with self._ask_nodes(dispatcher_pb2.LogRequest(purge=selector)) as results:
-            _require_found(subject, results)
+        with ExitStack() as open_requests:
+            results = await self._ask_nodes(subject, None, open_requests)
+        _require_found(subject, results)
         tasks, size_bytes = sum(one.task_count for one in results), sum(one.purged_bytes for one in results)
         return pb.PurgeLogsResponse(tasks=tasks, size_bytes=size_bytes, missing=_missing(results))
 
-    @asynccontextmanager
-    async def _ask_nodes(self, request: dispatcher_pb2.LogRequest) -> AsyncIterator[list[NodeResult]]:
-        """Send a request to all nodes, and wait for the first result of each. They stop when the block ends."""
-        request.id = new_id(self._random_bytes)
-        nodes = sorted(self._store.view().all(NODES), key=lambda node: node.name)
-        results = [NodeResult(node, self._clock) for node in nodes]
-        with ExitStack() as stack:
-            async with asyncio.TaskGroup() as group:
-                for result in results:
-                    group.create_task(result.start(request, self._get_requests, stack))
-            yield results
+    async def _ask_nodes(self, subject: _Subject, query: LogQuery | None, open_requests: ExitStack) -> list[NodeResult]:
+        """Start a search or, without a query, a purge on all nodes, and wait for the first result of each."""
+        view, request_id = self._store.view(), new_id(self._random_bytes)
+        grants = tuple(Grant(grant.role, grant.stacks) for grant in current_caller().grants)
+        task_ids: defaultdict[str, set[str]] = defaultdict(set)
+        for task in subject.tasks(view):
+            task_ids[task.node_id].add(task.id)
+        results = [NodeResult(node, self._clock) for node in sorted(view.all(NODES), key=lambda node: node.name)]
+        async with asyncio.TaskGroup() as group:
+            for result in results:
+                selector = LogSelector(frozenset(task_ids[result.node.id]), subject.ref, subject.stack, grants)
+                request = _to_node_request(request_id, selector, query)
+                group.create_task(result.start(request, self._get_requests, open_requests))
+        return results
 
     async def _stored_lines(
         self, results: Sequence[NodeResult], last: int | None
@@ -197,24 +206,26 @@ def _resolve(view: StoreView, ref: str, stack: str) -> _Subject:
         if not current_caller().may(Role.LOG_READER, stack):
             raise current_caller().denied("read logs", Role.LOG_READER, stack)
         return _Subject(stack=stack, exists=bool(view.find(SERVICES, "stack", stack)))
-    try:
-        service = find_service(view, ref)
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise
-    else:
-        return _Subject(ref, name=ref) if ref == service.name else _Subject(service.id, service_id=service.id)
-    try:
-        task = find_task(view, ref)
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise
-        return _Subject(ref, name=ref, exists=False)
-    return _Subject(task.id, task_id=task.id)
+    # A short name of a removed service, such as `db`, may also be the start of an unrelated id. The name comes first.
+    is_unambiguous = len(ref) >= MIN_ID_PREFIX or "." in ref or view.find(SERVICES, "name", ref)
+    return (_find_in_store(view, ref) if is_unambiguous else None) or _Subject(ref, name=ref, exists=False)
+
+
+def _find_in_store(view: StoreView, ref: str) -> _Subject | None:
+    match find_service_or_task(view, ref) if ref else None:
+        case Service() as service:
+            return _Subject(ref, name=ref) if ref == service.name else _Subject(service.id, service_id=service.id)
+        case Task() as task:
+            return _Subject(task.id, task_id=task.id)
+    return None
+
+
+def _is_found(subject: _Subject, results: Sequence[NodeResult]) -> bool:
+    return subject.exists or any(result.task_count for result in results)
 
 
 def _require_found(subject: _Subject, results: Sequence[NodeResult]) -> None:
-    if subject.exists or any(result.task_count for result in results):
+    if _is_found(subject, results):
         return
     what = f"stack: {subject.stack}" if subject.stack else f"service or task: {subject.ref}"
     problems = [f"node {node.name} {node.reason}" for node in _missing(results)]
@@ -222,13 +233,21 @@ def _require_found(subject: _Subject, results: Sequence[NodeResult]) -> None:
     raise not_found(f"no such {what}{unasked}")
 
 
-def _to_query(request: pb.SearchLogsRequest, selector: LogSelector) -> LogQuery:
+def _to_query(request: pb.SearchLogsRequest) -> LogQuery:
     tail, last = _optional(request, "tail"), _optional(request, "last")
     check_search(request.grep, tail, last)
     ends_now = request.follow or tail is not None or last is not None
     return LogQuery(
-        selector, request.grep, request.since, request.until, tail, last, dict(request.task_since), ends_now
+        LogSelector(), request.grep, request.since, request.until, tail, last, dict(request.task_since), ends_now
     )
+
+
+def _to_node_request(request_id: str, selector: LogSelector, query: LogQuery | None) -> dispatcher_pb2.LogRequest:
+    if query is None:
+        return dispatcher_pb2.LogRequest(id=request_id, purge=msgspec.msgpack.encode(selector))
+    task_since = {task_id: query.task_since[task_id] for task_id in selector.task_ids if task_id in query.task_since}
+    search = msgspec.structs.replace(query, selector=selector, task_since=task_since)
+    return dispatcher_pb2.LogRequest(id=request_id, search=msgspec.msgpack.encode(search))
 
 
 def _optional(request: Any, field: str) -> int | None:

@@ -18,6 +18,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, sanitize_text
 
@@ -149,19 +150,24 @@ async def _next_response(store: ApiStore, reader: LogReader, *, follow: bool) ->
     return _build_response(store, *found)
 
 
-def _resolve_tasks(store: ApiStore, ref: str) -> TaskSelection:
-    view = store.view()
-    try:
-        service = find_service(view, ref)
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise
+def find_service_or_task(view: StoreView, ref: str) -> Service | Task | None:
+    """Return the service or else the task that `ref` names. Raises SwarmError if it is ambiguous or refused."""
+    for find in (find_service, find_task):
         try:
-            task = find_task(view, ref)
-        except SwarmError:
-            raise SwarmError(Code.NOT_FOUND, f"no such service or task: {ref}") from None
-        return TaskSelection(lambda _: [task], lambda _, new: new.id == task.id)
-    return TaskSelection(partial(_service_tasks, service_id=service.id), lambda _, new: new.service_id == service.id)
+            return find(view, ref)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+    return None
+
+
+def _resolve_tasks(store: ApiStore, ref: str) -> TaskSelection:
+    found = find_service_or_task(store.view(), ref)
+    if found is None:
+        raise SwarmError(Code.NOT_FOUND, f"no such service or task: {ref}")
+    if isinstance(found, Task):
+        return TaskSelection(lambda _: [found], lambda _, new: new.id == found.id)
+    return TaskSelection(partial(_service_tasks, service_id=found.id), lambda _, new: new.service_id == found.id)
 
 
 def _has_log(store: ApiStore, task_id: str) -> bool:

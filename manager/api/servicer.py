@@ -8,6 +8,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
+import msgspec
+
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
@@ -112,6 +114,8 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
 
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> pb.UpdateClusterResponse:
         spec = from_proto(request.spec, ClusterSpec)
+        if not request.spec.HasField("logs"):  # an older client must not shorten the retention, which deletes logs
+            spec = msgspec.structs.replace(spec, logs=self._cluster.get().spec.logs)
         cluster = await self._cluster.update(request.version, spec, checked_request_id(request))
         return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
 

@@ -55,6 +55,7 @@ class ClusterCalls:
         """
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), version=cluster.version)
         fill(request.spec, spec)
+        request.spec.logs.SetInParent()  # without the field, the manager keeps the current log settings
         response = await self._call(self._stub.UpdateCluster, request, timeout_s)
         return from_proto(response.cluster, Cluster)
 

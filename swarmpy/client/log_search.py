@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -20,8 +20,8 @@ from swarmpy.model.logs.search import LogPage
 if TYPE_CHECKING:
     from swarmpy.api.v1.logs_pb2_grpc import LogsAsyncStub  # exists only in the type stubs
 
-PURGE_TIMEOUT_S = 90.0
-_PAGE_DECODER = msgspec.msgpack.Decoder(LogPage)
+PURGE_TIMEOUT_S: Final = 90.0
+_PAGE_DECODER: Final = msgspec.msgpack.Decoder(LogPage)
 
 
 async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsRequest) -> AsyncGenerator[LogBatch]:

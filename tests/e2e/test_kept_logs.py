@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shutil
 import subprocess
 from contextlib import aclosing
@@ -13,8 +14,12 @@ from msgspec.structs import replace
 
 from scripts.cluster import until
 from swarmpy.addresses import USER_PORT
+from swarmpy.api.v1 import control_pb2, control_pb2_grpc
 from swarmpy.client import Client
+from swarmpy.client.paths import sockets
 from swarmpy.model.spec import Placement, RestartPolicy
+from swarmpy.rpc.convert import to_proto
+from swarmpy.rpc.dial import unix_channel
 from tests.support.api import expect_error
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant, in_stack
@@ -86,7 +91,28 @@ async def test_reused_name_shows_each_stack_only_its_own_logs_until_they_are_pur
     purged = await swarm.manager.cli("service", "purge-logs", "--force", "a_b_web")
     assert purged.out.startswith("Deleted the logs of 2 task(s)")
     assert await read(swarm.client, "a_b_web") == []
-    assert any("PurgeLogs" in line or "purge" in line for line in (await swarm.manager.cli("audit")).out.splitlines())
+    assert re.search("(?i)purge.*a_b_web", (await swarm.manager.cli("audit")).out)
+
+
+async def test_name_of_a_removed_service_wins_over_an_id_that_starts_with_it(swarm):
+    prefix = (await swarm.create(script("other", "echo of other; exec sleep 1000")))[:5]
+    await wait_for_lines(swarm, prefix, 1)
+    await swarm.create(script(prefix, "echo of the namesake; exec sleep 1000"))
+    await wait_for_lines(swarm, prefix, 1)
+    await swarm.remove(prefix)
+    assert await read(swarm.client, prefix) == ["of the namesake"]
+
+
+async def test_client_of_an_earlier_release_does_not_reset_the_log_settings(swarm):
+    await swarm.manager.cli("swarm", "update", "--log-retention", "90d")
+    cluster = (await swarm.client.cluster.get()).cluster
+    request = control_pb2.UpdateClusterRequest(request_id="old", version=cluster.version, spec=to_proto(cluster.spec))
+    request.spec.ClearField("logs")
+    async with unix_channel(sockets(swarm.manager.state_dir).control) as channel:
+        response = await control_pb2_grpc.ControlStub(channel).UpdateCluster(request)
+    assert response.cluster.spec.logs.retention_s == 90 * 86400
+    await swarm.manager.cli("swarm", "update", "--log-retention", "14d")
+    assert (await swarm.client.cluster.get()).cluster.spec.logs.retention_s == 14 * 86400
 
 
 async def test_follow_continues_the_search_without_gaps_or_repeats_when_the_manager_restarts(swarm):

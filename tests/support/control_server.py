@@ -281,7 +281,10 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
 
     def Logs(self, request: Any, context: Any) -> Iterator[Any]:
         if self._cluster.services and request.ref not in (one.name for one in self._cluster.services.values()):
-            context.abort(grpc.StatusCode.NOT_FOUND, f"no such service or task: {request.ref}")
+            raise SwarmError(Code.NOT_FOUND, f"no such service or task: {request.ref}")
+        return self._log_responses(request, context)
+
+    def _log_responses(self, request: Any, context: Any) -> Iterator[Any]:
         since = request.task_since
         lines = [line for line in self._cluster.output if line.at >= since.get(line.task_id, 0.0)]
         if self._cluster.broken_logs:

@@ -225,6 +225,9 @@ def _swarm_lines(cluster: ClusterInfo, nodes: list[Node]) -> Iterator[str]:
     yield f"  Nodes: {len(nodes)} ({sum(one.state is NodeState.READY for one in nodes)} ready)"
     yield f"  Heartbeat: {spec.heartbeat_period_s:g}s"
     yield f"  Task History Limit: {spec.task_history_limit}"
+    yield f"  Log Retention: {spec.logs.retention_s / 86400:g}d, {units.human_bytes(spec.logs.budget_bytes)} per node"
+    if spec.logs.default_driver.name:
+        yield f"  Default Log Driver: {spec.logs.default_driver.name}"
 
 
 def _document(node: NodeInfo, swarm: SwarmInfo | None, problem: str) -> dict[str, Any]:
