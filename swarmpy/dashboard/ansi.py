@@ -6,11 +6,12 @@ import colorsys
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from itertools import islice
 from typing import Final, NamedTuple
 
-MAX_SPANS: Final = 64
-"""A line with more changes of style is shown without any, which bounds the page's elements."""
+MAX_SEQUENCES: Final = 128
+"""A line with more escape sequences is shown without styles, which bounds the work and the page's elements."""
 
 _ESCAPE_SEQUENCE: Final = re.compile(
     r"\x1b(?:\[([0-9;]{0,64})m|\[[0-?]{0,64}[ -/]{0,4}[@-~]|\][^\x07\x1b]{0,2048}(?:\x07|\x1b\\)|[ -/]?[0-~])"
@@ -45,13 +46,15 @@ class _Style:
 
 def parse_spans(line: str) -> list[Span]:
     """Return a line's text without control characters, split where its style changes. A style ends with its line."""
-    spans, style = [], _Style()
-    for number, part in enumerate(_ESCAPE_SEQUENCE.split(line)):  # text and parameters alternate
+    spans, style, parts = [], _Style(), _ESCAPE_SEQUENCE.split(line)  # text and parameters alternate
+    if len(parts) // 2 > MAX_SEQUENCES:
+        parts = ["".join(parts[::2])]
+    for number, part in enumerate(parts):
         if number % 2 and part is not None:
-            style = _apply(style, (int(code or 0) for code in part.split(";")))
+            style = _apply(style, part)
         elif part and (text := part.translate(_CONTROL_CHARACTERS)):
             spans.append(Span(text, style.classes))
-    return spans if len(spans) <= MAX_SPANS else [Span("".join(span.text for span in spans))]
+    return spans
 
 
 def mark(spans: list[Span], start: int, end: int) -> list[Span]:
@@ -65,7 +68,9 @@ def mark(spans: list[Span], start: int, end: int) -> list[Span]:
     return marked
 
 
-def _apply(style: _Style, codes: Iterator[int]) -> _Style:
+@lru_cache(maxsize=1024)
+def _apply(style: _Style, parameters: str) -> _Style:
+    codes = (int(code or 0) for code in parameters.split(";"))
     for code in codes:
         group, digit = divmod(code, 10)
         if code == 0:

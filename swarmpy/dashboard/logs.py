@@ -66,6 +66,11 @@ def _source(line: LogLine) -> str:
     return f"{line.service}.{line.node_name if line.slot == line.node_id else line.slot}"
 
 
+def _notices(batch: LogBatch) -> list[str]:
+    missing = set(map(str, batch.missing))
+    return [f"lines may be missing: {warning}" if warning in missing else warning for warning in batch.warnings]
+
+
 def format_lines(lines: Iterable[LogLine], grep: str) -> list[dict[str, Any]]:
     """Return lines for the page: truncated, in styled spans, and with the first match of `grep` marked."""
     pattern, formatted = parse_pattern(grep) if grep else None, []
@@ -93,7 +98,7 @@ async def stream_logs(
                 async for batch in batches:
                     lines = format_lines(batch.lines, request.grep)
                     stored_lines += len(lines)
-                    message = {"clear": is_retry, "lines": lines, "notices": batch.warnings}
+                    message = {"clear": is_retry, "lines": lines, "notices": _notices(batch)}
                     if batch.caught_up:
                         message |= {"complete": True, "older": stored_lines >= BACKLOG_LINES}
                     await send({"logs": message})
@@ -114,7 +119,7 @@ async def log_file(state: ClusterState, request: LogRequest) -> AsyncGenerator[b
     try:
         async with aclosing(request.search(state, last=None, follow=False)) as batches:
             async for batch in batches:
-                notes = (f"swarmpy: warning: {warning}\n".encode() for warning in batch.warnings)
+                notes = (f"swarmpy: warning: {warning}\n".encode() for warning in _notices(batch))
                 yield b"".join((*map(_file_line, batch.lines), *notes))
     except SwarmError as error:
         yield f"swarmpy: this file is incomplete: {error.message}\n".encode()

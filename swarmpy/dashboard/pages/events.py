@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from swarmpy.client import Client
@@ -14,10 +13,6 @@ from swarmpy.dashboard.status import BadgeColor
 from swarmpy.model.detailed_events import GAP_KIND
 from swarmpy.model.event import NodeEvent
 from swarmpy.parsing.images import without_digest
-
-CRASH_ACTIONS: Final = ("fail", "oom")
-MIN_READY_S: Final = 10.0
-"""A task without a health check is ready as soon as it starts. If it fails within this time, it never really was."""
 
 _ACTIONS: Final = {
     "create": (BadgeColor.BUSY, "was created"),
@@ -79,16 +74,12 @@ class EventRow(NamedTuple):
     details: str
 
 
-def select_events(events: Sequence[NodeEvent]) -> VisibleEventHistory:
-    """Drop the `update` events of internal writes, and the readiness of tasks that failed right afterwards."""
+def select_events(events: Iterable[NodeEvent]) -> VisibleEventHistory:
+    """Drop the `update` events of internal writes, which say nothing that another event does not."""
     selected, gaps, availability = [], [], dict[str, str]()
-    failed_at = {event.id: event.at for event in events if event.action in CRASH_ACTIONS}
     for event in events:
         if event.kind == GAP_KIND:
             gaps.append(event)
-        elif event.action == "ready":
-            if failed_at.get(event.id, math.inf) - event.at > MIN_READY_S:
-                selected.append(event)
         elif (event.kind, event.action) == ("node", "update"):
             before = availability.get(event.id, "active")
             availability[event.id] = event.attributes.get("availability.new", before)

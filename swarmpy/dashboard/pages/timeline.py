@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 from bisect import bisect
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import starmap, zip_longest
 from typing import Any, Final, NamedTuple
 
 from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.pages.base import PageContext
-from swarmpy.dashboard.pages.events import CRASH_ACTIONS, EventRow, event_rows, recent_events
+from swarmpy.dashboard.pages.events import EventRow, event_rows, recent_events
 from swarmpy.dashboard.queries import CachedQueryResult
+from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import BadgeColor, version_badge
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.failures import failure_times
@@ -25,6 +27,7 @@ LOGS_AFTER_S: Final = 60
 SAME_FAILURE_S: Final = 5.0
 """How far apart the times may be that a node and the managers record for one failure."""
 KINDS: Final = {"deploy": "Deploys", "crash": "Failures", "scale": "Scaling", "alert": "Alerts"}
+_CRASH_ACTIONS: Final = ("fail", "oom")
 _DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis", "hook")
 
 
@@ -54,8 +57,9 @@ def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
     history, versions = recent_events(view), service_versions(view, service)
     all_events, gap = history.value or ([], None)
     events = [one for one in all_events if one.attributes.get("service.id", one.id) == service.id]
+    kept = versions.value or ()
     entries = [
-        *map(_version_entry, versions.value or ()),
+        *starmap(_version_entry, zip_longest(kept, kept[1:])),
         *filter(None, map(_event_entry, event_rows(view, events))),
         *_stored_failures(view, service, events),
         *_unreported_issues(view.issues_of(service.id), events),
@@ -65,14 +69,16 @@ def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
     return {"shown": shown, "kinds": KINDS, "gap": gap, "sources": (history, versions)}
 
 
-def _version_entry(version: HistoryEntry) -> TimelineEntry:
+def _version_entry(version: HistoryEntry, previous: HistoryEntry | None) -> TimelineEntry:
     title = f"Version {version.number} was deployed"
     if version.restored_from:
         title = f"Version {version.number} restored version {version.restored_from}"
     badge = version_badge(version)
+    changed = [change.field for change in spec_changes(previous.spec, version.spec)] if previous else []
     details = (
         without_digest(version.spec.task.container.image),
         f"commit {version.source.short}" if version.source else "",
+        f"changed: {', '.join(changed)}" if changed else "",
         version.user and f"by {version.user}",
         badge.label.lower() + (f": {version.message}" if version.message else "") if badge.is_problem else "",
     )
@@ -99,7 +105,7 @@ def _event_entry(row: EventRow) -> TimelineEntry | None:
 def _stored_failures(view: PageContext, service: Service, events: Sequence[NodeEvent]) -> Iterator[TimelineEntry]:
     """Yield the failures that no event reports: those of kept tasks, and those of which only the time is left."""
     tasks = view.mirror.tasks_of(service.id)
-    reported = {(event.id, event.at) for event in events if event.action in CRASH_ACTIONS}
+    reported = {(event.id, event.at) for event in events if event.action in _CRASH_ACTIONS}
     reported_ids, known_times = {task_id for task_id, _ in reported}, [at for _, at in reported]
     for task in tasks:
         if task.state in (TaskState.FAILED, TaskState.REJECTED) and task.id not in reported_ids:

@@ -205,13 +205,14 @@ document.addEventListener("submit", async (event) => {
   button.disabled = false;
   if (error && dialog.open) {
     dialog.querySelector(".form-error").textContent = error;
-    button.scrollIntoView({ block: "nearest" });
+    dialog.scrollTop = dialog.scrollHeight;
   } else if (error) {
     toast(error, "bad", WARNING_MS);
   } else if (panel) {
     if (!dialog.open) dialog.showModal(); // a new token can be shown only now
     showForm(event.target, panel);
     [...dialog.querySelectorAll("footer .primary")].find((one) => one.checkVisibility()).focus();
+    dialog.querySelector(".panel").scrollIntoView();
   } else {
     dialog.close();
     toast(message, "good");

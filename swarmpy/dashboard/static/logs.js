@@ -14,6 +14,8 @@ const clock = new Intl.DateTimeFormat(undefined, {
 const times = new WeakMap();
 const notices = new Set();
 let pending = [];
+let scrolledTo = 0;
+let sourceWidth = 0;
 
 function parameter(name) {
   return new URLSearchParams(location.search).get(name);
@@ -38,6 +40,7 @@ function reset(log) {
   document.getElementById("log-older").hidden = true;
   document.getElementById("follow").checked = true;
   notices.clear();
+  sourceWidth = 0;
   pending = [];
 }
 
@@ -52,9 +55,8 @@ function showStoredLines(log, hasOlder) {
   log.dataset.empty = parameter("until") ? "No lines match in this time range." : "No lines yet. New ones appear as they are written.";
   if (hasOlder) {
     const url = new URL(location);
-    url.searchParams.set("until", times.get(log.firstChild));
+    url.searchParams.set("until", times.get(log.firstChild) + 0.001); // earlier lines may have the same time
     Object.assign(document.getElementById("log-older"), { href: url, hidden: false });
-    if (document.getElementById("follow").checked) log.scrollTop = log.scrollHeight;
   }
   markMoment(log, Number(parameter("at")));
 }
@@ -65,6 +67,7 @@ function markMoment(log, at) {
   const marked = row || (at && log.firstChild);
   if (!marked) return;
   marked.classList.add(row ? "before-moment" : "after-moment");
+  document.getElementById("follow").checked = false;
   log.scrollTop = marked.offsetTop - log.clientHeight / 2;
 }
 
@@ -74,6 +77,8 @@ function draw() {
   if (!log || !pending.length) return;
   // While the user reads, old lines are not dropped to make room; the new ones wait.
   if (!follow.checked && log.childElementCount >= MAX_LINES) return;
+  sourceWidth = Math.max(sourceWidth, ...pending.map((line) => line.source.length));
+  log.style.setProperty("--source-width", `${sourceWidth}ch`);
   let before = log.lastElementChild;
   for (const line of pending.sort((a, b) => a.at - b.at).reverse()) {
     while (before && times.get(before) > line.at) before = before.previousElementSibling;
@@ -108,18 +113,25 @@ document.addEventListener(
   "scroll",
   ({ target }) => {
     if (target.id !== "log") return;
-    document.getElementById("follow").checked = target.scrollHeight - target.scrollTop - target.clientHeight < 8;
+    const isAtEnd = target.scrollHeight - target.scrollTop - target.clientHeight < 8;
+    if (isAtEnd || target.scrollTop < scrolledTo) document.getElementById("follow").checked = isAtEnd;
+    scrolledTo = target.scrollTop;
     requestAnimationFrame(draw);
   },
   true,
 );
 
-document.addEventListener("change", ({ target }) => {
-  if (target.id !== "follow" || !target.checked) return;
-  draw();
+function followToEnd() {
   const log = document.getElementById("log");
+  if (!document.getElementById("follow")?.checked) return;
+  draw();
   log.scrollTop = log.scrollHeight;
-});
+}
+
+document.addEventListener("change", ({ target }) => target.id === "follow" && followToEnd());
+
+// A notice, or a phone that is turned, changes how many lines fit.
+for (const log of document.querySelectorAll("#log")) new ResizeObserver(followToEnd).observe(log);
 
 // URLs have Unix times, so that they mean the same in every time zone.
 for (const input of document.querySelectorAll("#log-range input")) {

@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.client import Code, LogBatch, LogLine, SwarmError
-from swarmpy.dashboard.ansi import MAX_SPANS, parse_spans
+from swarmpy.client.log_lines import MissingNode
+from swarmpy.dashboard.ansi import MAX_SEQUENCES, parse_spans
 from swarmpy.dashboard.logs import BACKLOG_LINES, MAX_LINE_BYTES, LogRequest, format_lines
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.history import HistoryEntry
@@ -21,7 +22,8 @@ from swarmpy.model.task import Task
 from tests.support.clock import FakeClock
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning
 
-SILENT = "node n2 did not respond"
+SILENT = MissingNode("n2", "two", "did not respond")
+NOTICE = "lines may be missing: node two did not respond"
 
 
 def line(data):
@@ -36,7 +38,7 @@ def line(data):
         ("\x1b[38;5;196;4ma\x1b[38;2;0;10;255mb", [("a", "fg-1 underline"), ("b", "fg-4 underline")]),
         ("\x1b[38ma\x1b[38;2;1mb", [("a", ""), ("b", "")]),
         ("\x1b]0;title\x07\x1b[2K\x1b(Ba\0\tb\r", [("a\tb", "")]),
-        ("\x1b[31ma" * (MAX_SPANS + 1), [("a" * (MAX_SPANS + 1), "")]),
+        ("\x1b[31ma" * (MAX_SEQUENCES + 1), [("a" * (MAX_SEQUENCES + 1), "")]),
     ],
     ids=range(6),
 )
@@ -77,11 +79,11 @@ async def receive(socket, key):
 
 
 async def test_stream_names_silent_nodes_and_restarts_only_for_another_search():
-    client, searches = searching(LogBatch((line(b"apple"),), (SILENT,), caught_up=True))
+    client, searches = searching(LogBatch((line(b"apple"),), (str(SILENT),), (SILENT,), caught_up=True))
     async with dashboard(client) as (http, origin, _), http.ws_connect("/live", origin=origin) as socket:
         await socket.send_str("/logs?service=removed")
         logs = await receive(socket, "complete")
-        assert (logs["lines"][0]["source"], logs["notices"], logs["older"]) == ("web.1", [SILENT], False)
+        assert (logs["lines"][0]["source"], logs["notices"], logs["older"]) == ("web.1", [NOTICE], False)
         await socket.send_str("/logs?service=removed&page=2")
         await socket.receive_json()
         await socket.send_str("/logs?stack=shop&q=a.b&since=5&until=9")
@@ -106,7 +108,9 @@ async def test_bad_search_is_explained():
 
 
 async def test_download_has_every_byte_and_notes_what_is_missing():
-    client, searches = searching(LogBatch((line(b"\xff<b>"),), (SILENT,)), SwarmError(Code.UNAVAILABLE, "no leader"))
+    client, searches = searching(
+        LogBatch((line(b"\xff<b>"),), (str(SILENT),), (SILENT,)), SwarmError(Code.UNAVAILABLE, "no leader")
+    )
     async with (
         dashboard(client) as (http, origin, _),
         http.post("/logs/download", data={"service": 'a"\r\nb'}, headers={"Origin": origin}) as response,
@@ -114,7 +118,7 @@ async def test_download_has_every_byte_and_notes_what_is_missing():
         assert response.headers["Content-Disposition"] == 'attachment; filename="a___b.log"'
         assert (await response.read()).splitlines() == [
             b"1970-01-01T00:00:01.000000Z web.1@one | \xff<b>",
-            b"swarmpy: warning: " + SILENT.encode(),
+            b"swarmpy: warning: " + NOTICE.encode(),
             b"swarmpy: this file is incomplete: no leader",
         ]
     assert searches == [{"ref": 'a"\r\nb'}]

@@ -380,12 +380,6 @@ def test_only_informative_update_events_are_shown():
     assert select_events(events).events == [scaled, node("drain")]
 
 
-def test_a_task_that_fails_at_once_was_never_ready():
-    times = (("ready", "t1", 0.0), ("fail", "t1", 1.0), ("ready", "t2", 2.0), ("fail", "t2", 70.0))
-    events = [NodeEvent("task", *one) for one in times]
-    assert select_events(events).events == events[:0:-1]
-
-
 def test_rollback_preview_hides_text_values():
     task = spec.TaskSpec(container=spec.ContainerSpec("web:2", env=("A=b",)), limits=spec.Resources(nano_cpus=10**9))
     assert spec_changes(spec.ServiceSpec(task=task), spec.ServiceSpec()) == [
