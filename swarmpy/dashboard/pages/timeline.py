@@ -97,8 +97,11 @@ def _event_entry(row: EventRow) -> TimelineEntry | None:
     if event.kind == "task":
         kind, task_id = "crash" if row.tone is BadgeColor.BAD else "", event.id if "node" in event.attributes else ""
         return TimelineEntry(event.at, kind, row.tone, f"{row.name} {row.summary}", row.details, task_id)
-    kind = "deploy" if topic in _DEPLOY_ACTIONS else {"autoscale": "scale", "alert": "alert"}.get(topic, "")
-    kind = "crash" if event.action == "run: failed" else kind
+    if topic == "alert":
+        return TimelineEntry(event.at, "alert", row.tone, event.action.capitalize().replace(":", ""), row.details)
+    kind = (
+        "deploy" if topic in _DEPLOY_ACTIONS else {"autoscale": "scale", "run: failed": "crash"}.get(event.action, "")
+    )
     return TimelineEntry(event.at, kind, row.tone, f"The {event.kind} {row.summary}", row.details)
 
 
