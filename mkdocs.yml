@@ -51,6 +51,8 @@ nav:
           - databases.md
           - secrets.md
           - images.md
+          - building.md
+          - ci.md
           - swarm-images.md
       - Tools:
           - cli.md
@@ -75,6 +77,7 @@ nav:
       - Raft design: project/manager/raft/DESIGN.md
       - Access control design: project/manager/access/DESIGN.md
       - Audit log design: project/manager/access/audit/DESIGN.md
+      - Client build design: project/swarmpy/shipping/DESIGN.md
       - Gateway design: project/swarmpy/gateway/DESIGN.md
       - Worker design: project/worker/DESIGN.md
       - Load balancer design: project/worker/dataplane/proxy/DESIGN.md

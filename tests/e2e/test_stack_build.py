@@ -2,20 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import re
 import shlex
 import shutil
+import socket
+import sys
+from contextlib import asynccontextmanager
+from pathlib import Path
+from urllib.parse import urlencode
 
 import pytest
 import pytest_asyncio
+import yaml
+from aiohttp import web
 
 from scripts.bench.dockers import DockerDaemon
 from scripts.cluster.node import NodeLocation
 from scripts.cluster.polling import until
+from swarmpy.clock import SystemClock
+from swarmpy.worker.machine.namespace import open_in
 from tests.support.builders import commit_all, isolated_buildah
 from tests.support.docker_cli import DOCKER, config_directory
 from tests.support.images import busybox_image, write_layout_tar
+from tests.support.oidc import FakeIssuer
 from tests.support.overlay_swarm import OverlaySwarm
+from tests.support.pages import blocks, commands
 
 pytestmark = [
     pytest.mark.e2e,
@@ -24,6 +37,7 @@ pytestmark = [
     pytest.mark.needs("containers", "ip", "nft"),
 ]
 
+CI_PAGE = "docs/ci.md"
 COMPOSE = """
 x-app: &app
   network_mode: none
@@ -118,7 +132,7 @@ async def check_the_cycle_of_changes(swarm, project, run, stack):
 @pytest.mark.needs("buildah")
 async def test_buildah_builds_a_stack(swarm, project, tmp_path):
     with isolated_buildah(tmp_path / "buildah") as environ:
-        await check_the_cycle_of_changes(swarm, project, shell(swarm, project, environ), "shop")
+        await check_the_cycle_of_changes(swarm, project, shell(swarm, project, environ), "wiki")
 
 
 @pytest.mark.needs("dockerd", "docker-buildx")
@@ -152,3 +166,72 @@ async def test_an_archive_is_pushed_and_deployed_by_its_name(swarm, tmp_path):
     reference = (await run("image push --swarm -q ./app.tar")).out.strip()
     await run("service create -d --name app --replicas 0 swarmpy.internal/app")
     assert (await swarm.client.services.get("app")).service.spec.task.container.image == reference
+
+
+SITE_DOCKERFILE = """
+FROM scratch
+COPY app/busybox /
+STOPSIGNAL SIGKILL
+CMD ["/busybox", "httpd", "-f", "-p", "8000"]
+"""
+
+
+@asynccontextmanager
+async def ci_system(location):
+    """Serve an OIDC issuer on a host's loopback address. `/token` signs the claims in its query, as a runner would."""
+    listener = open_in(location.netns, lambda: socket.create_server(("127.0.0.1", 0)))
+    issuer = FakeIssuer(SystemClock(), f"http://127.0.0.1:{listener.getsockname()[1]}")
+
+    async def respond(request):
+        if request.path == "/token":
+            return web.json_response({"value": issuer.sign(aud=request.query["audience"], **request.query)})
+        keys = {"keys": [issuer.key.as_dict(private=False)]}
+        return web.json_response(keys if request.path == "/keys" else issuer.discovery)
+
+    runner = web.ServerRunner(web.Server(respond))
+    await runner.setup()
+    try:
+        await web.SockSite(runner, listener).start()
+        yield issuer
+    finally:
+        await runner.cleanup()
+
+
+@pytest.mark.needs("buildah", "curl", "jq")
+async def test_the_ci_recipes_deploy_and_remove_stacks(swarm, project, tmp_path):
+    compose, workflow, pipeline = (block.text for block in blocks(CI_PAGE) if block.language == "yaml")
+    (project / "compose.yaml").write_text(compose)
+    (project / "Dockerfile").write_text(SITE_DOCKERFILE)
+    location, jobs = swarm.manager.location, yaml.safe_load(pipeline)
+
+    async def stacks_after(script, **variables):
+        process = await asyncio.create_subprocess_exec(
+            *location.nsenter, "bash", "-ec", script, cwd=project, env=environ | variables
+        )
+        assert await process.wait() == 0
+        return {one.service.name for one in await swarm.client.services.list() if one.service.spec.routes}
+
+    def github_job(pull_request="", action="", **claims):
+        url = f"{github.url}/token?{urlencode({'repository': 'acme/shop', **claims})}"
+        script = yaml.safe_load(workflow)["jobs"]["deploy"]["steps"][-1]["run"]
+        return stacks_after(script, ACTIONS_ID_TOKEN_REQUEST_URL=url, PR=pull_request, ACTION=action)
+
+    def gitlab_job(name, **claims):
+        login = [line for line in jobs[".swarm"]["before_script"] if " install " not in line]
+        jwt = gitlab.sign(aud=jobs[".swarm"]["id_tokens"]["SWARMPY_JWT"]["aud"], project_path="acme/shop", **claims)
+        return stacks_after("\n".join([*login, *jobs[name]["script"]]), SWARMPY_JWT=jwt, CI_MERGE_REQUEST_IID="8")
+
+    async with ci_system(location) as github, ci_system(location) as gitlab:
+        for command in commands(CI_PAGE):
+            line = re.sub(r"https://\S+", github.url if "github" in command.text else gitlab.url, command.text)
+            await swarm.manager.cli(*shlex.split(line.replace("\\\n", ""))[1:])
+        digest = (await swarm.manager.cli("sso", "ls", "--format={{.RootDigest}}")).out.split()[0]
+        with isolated_buildah(tmp_path / "buildah") as environ:
+            environ |= {"SWARMPY_HOST": location.address, "SWARMPY_ROOT_DIGEST": digest, "HOME": str(tmp_path)}
+            environ["PATH"] = f"{Path(sys.executable).parent}:{environ['PATH']}"
+            assert await github_job(event_name="push", ref="refs/heads/main") == {"shop_web"}
+            assert await github_job("7", "opened", event_name="pull_request") == {"shop_web", "shop-pr-7_web"}
+            assert await github_job("7", "closed", event_name="pull_request") == {"shop_web"}
+            assert await gitlab_job("deploy", ref="main", ref_protected="true") == {"shop_web"}
+            assert await gitlab_job("preview", pipeline_source="merge_request_event") == {"shop_web", "shop-pr-8_web"}
+            assert await gitlab_job("remove-preview", pipeline_source="merge_request_event") == {"shop_web"}

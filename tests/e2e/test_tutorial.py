@@ -9,12 +9,15 @@ from dataclasses import replace
 import pytest
 
 from swarmpy.model.states import NodeRole
+from tests.support.builders import isolated_buildah
 from tests.support.docs_cluster import DocsCluster
 from tests.support.pages import blocks, commands
 
-pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "docker-registry", "curl", "haproxy")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "docker-registry", "curl", "haproxy", "buildah")]
 
 PAGE = "docs/tutorial.md"
+FILES = {"sh": "server.sh", "dockerfile": "Dockerfile", "yaml": "hello.yaml"}
+"""The file that the reader saves each block to, by its language."""
 
 
 def expected_status(command):
@@ -28,14 +31,22 @@ def greetings(lines):
     return [found[1] for line in lines if (found := re.fullmatch(r"(\w+) from node\d", line))]
 
 
-async def test_tutorial_commands_do_what_the_page_shows():
+@pytest.fixture
+def buildah_environ(tmp_path):
+    with isolated_buildah(tmp_path / "buildah") as environ:
+        yield environ
+
+
+async def test_tutorial_commands_do_what_the_page_shows(buildah_environ):
     async with DocsCluster() as cluster:
         others = await asyncio.gather(*map(cluster.start_extra_node, ("node2", "node3")))
         await asyncio.gather(*(cluster.start_registry(node) for node in others))
         await cluster.join(others, NodeRole.MANAGER)
         terminal = replace(cluster.shell_on(cluster.manager), answers={})  # no Ctrl-C
-        [stack_file] = (block for block in blocks(PAGE) if block.language == "yaml")
-        (cluster.work_dir / "hello.yaml").write_text(stack_file.text)
+        terminal = replace(terminal, environ={**buildah_environ, **terminal.environ})
+        for block in blocks(PAGE):
+            if block.language in FILES:
+                (cluster.work_dir / FILES[block.language]).write_text(block.text)
 
         for command in (command for command in commands(PAGE) if not command.not_run):
             result = await asyncio.to_thread(terminal.run, command.text)

@@ -127,6 +127,7 @@ NEEDS: Final = {
     ),
     "haproxy": _apt("haproxy", "haproxy"),
     "ip": _apt("iproute2", "ip", "bridge", "ss", "tc"),
+    "jq": _apt("jq", "jq"),
     "iptables": _apt("iptables", *_IPTABLES),
     "minio": Need(Source.CONDA, "minio-server", ("minio",)),
     "mkfs.ext4": _apt("e2fsprogs", "mkfs.ext4"),
