@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from swarmpy.build.base_images import BaseImageProvider, CredentialsProvider, find_local_image
@@ -53,7 +54,12 @@ class BuildahBuilder:
             ),
         )
         bases = _BaseImages(self._buildah, self._node, self._credentials, request)
-        return await _inspect(self._buildah, await run_build(self._buildah, spec, bases, request.directory))
+        image = await _inspect(self._buildah, await run_build(self._buildah, spec, bases, request.directory))
+        if rank_platform(request.platform, image.config.platform) is None:
+            # After `FROM scratch`, buildah 1.28 takes cached steps from builds for other platforms.
+            spec = replace(spec, options=(*spec.options, "--no-cache"))
+            image = await _inspect(self._buildah, await run_build(self._buildah, spec, bases, request.directory))
+        return image
 
     async def find(self, name: str, platforms: Sequence[Platform]) -> Sequence[StoredImage]:
         found = await _find(self._buildah, name)

@@ -101,7 +101,6 @@ def shell(swarm, project, environ):
 async def check_the_cycle_of_changes(swarm, project, run, stack):
     deploy = f"stack deploy -d -c ./compose.yaml {stack}"
     commit, compose = commit_all(project), (project / "compose.yaml").read_text()
-    assert "add --build" in (await run(deploy, status=1)).err
     assert (await run(f"{deploy} --build")).out.count("Building ") == 1
     (task,) = await swarm.running(f"{stack}_worker", 1)
     assert swarm.run_in(task, "cat", "/greeting", "/logo").stdout == "hello s3cret\no"
@@ -115,24 +114,30 @@ async def check_the_cycle_of_changes(swarm, project, run, stack):
     (project / "compose.yaml").write_text(compose)
 
     (project / "app/src/version").write_text("2")
-    assert (await run(deploy)).out.count("is up to date") == 2
-    assert "2 to change" in (await run(f"stack plan --build -c ./compose.yaml {stack}", status=2)).out
-    assert len(await swarm.client.swarm_images.list(stack)) == 1
     assert "Uploaded web: 1 of 4 layers" in (await run(f"{deploy} --build")).out
     history = await swarm.client.services.history(f"{stack}_web")
     assert [entry.source.full for entry in history] == [f"{commit}-dirty", commit]
 
+
+async def check_what_changes_no_service(swarm, project, run, stack):
+    deploy = f"stack deploy -d -c ./compose.yaml {stack}"
+    assert "add --build" in (await run(f"{deploy}-new", status=1)).err
     (project / "app/src/version").write_text("3")
+    assert (await run(deploy)).out.count("is up to date") == 2
+    assert "2 to change" in (await run(f"stack plan --build -c ./compose.yaml {stack}", status=2)).out
     (project / "broken.yaml").write_text("services: {worker: {build: {target: ''}}}")
     failed = await run(f"{deploy} -c ./broken.yaml --build --quiet", status=1)
     assert "exit 1" in failed.err and "cannot build worker" in failed.err
     assert len(await swarm.client.services.history(f"{stack}_web")) == 2
+    assert len(await swarm.client.swarm_images.list(stack)) == 2
 
 
 @pytest.mark.needs("buildah")
 async def test_buildah_builds_a_stack(swarm, project, tmp_path):
     with isolated_buildah(tmp_path / "buildah") as environ:
-        await check_the_cycle_of_changes(swarm, project, shell(swarm, project, environ), "wiki")
+        run = shell(swarm, project, environ)
+        await check_the_cycle_of_changes(swarm, project, run, "wiki")
+        await check_what_changes_no_service(swarm, project, run, "wiki")
 
 
 @pytest.mark.needs("dockerd", "docker-buildx")

@@ -26,6 +26,7 @@ from swarmpy.shipping.docker import DockerBuilder
 from swarmpy.shipping.images import ImageDocuments, PackedImage, assemble
 from swarmpy.shipping.layers import PackedLayer
 from swarmpy.shipping.platforms import node_platforms
+from swarmpy.stack.convert import check_stack_name
 from swarmpy.units import human_bytes
 
 if TYPE_CHECKING:
@@ -152,6 +153,8 @@ async def upload(
 
 def push_to_swarm(session: Session, source: str, stack: str, choice: str | None, *, quiet: bool) -> None:
     """Upload the image in the archive file `source`, or the one of that name, and print its reference."""
+    if stack:
+        check_stack_name(stack)
     path = Path(source)
     is_archive = path.is_file() or source.startswith((".", "/")) or source.endswith(_ARCHIVE_SUFFIXES)
     if is_archive and not path.is_file():
