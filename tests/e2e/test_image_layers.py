@@ -17,8 +17,9 @@ from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.holder.blobs import HeldBlobs
 from swarmpy.worker.image.types import LayerOrigin
+from tests.support.clock import FakeClock
 from tests.support.image_store import DRIVER, make_images, mounted, random_file
-from tests.support.images import BuiltImage, Entry, ImageBuilder, directory, hard_link, symlink
+from tests.support.images import BuiltImage, Entry, ImageBuilder, digest_of, directory, hard_link, symlink
 from tests.support.registries import ScriptedRegistry
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
@@ -150,3 +151,24 @@ async def test_a_registrys_image_gets_an_uploaded_layer_only_if_it_has_its_bytes
         assert caught.value.code is Code.CORRUPT
     registry.add("honest", "1", uploaded)
     assert (await images.ensure(f"{registry.host}/honest:1")).chain_id == uploaded.diff_ids[0]
+
+
+async def test_a_second_upload_of_a_layer_waits_for_the_first(client: ContainerdConnection) -> None:
+    data, clock = bytes(2048), FakeClock()  # which never advances, so retries would not help
+    blob, blobs = ImageBlob(digest=digest_of(data), size_bytes=len(data)), HeldBlobs(client, clock)
+    has_started = asyncio.Event()
+
+    async def chunks():
+        yield data[:1024]
+        has_started.set()
+        for _ in range(10):  # round trips, during which the other upload reaches the write
+            await blobs.offset("shop", blob)
+        yield data[1024:]
+
+    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+        group.create_task(blobs.write("shop", blob, 0, chunks()))
+        await has_started.wait()
+        await blobs.write("shop", blob, 0, chunks())
+    assert await blobs.present() == {"shop": {blob.digest}}
+    await blobs.retain(["shop"], {"shop": ()})
+    assert not await client.content.exists(blob.digest)

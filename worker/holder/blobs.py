@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import uuid
+import weakref
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import aclosing
 from typing import Final
@@ -39,6 +40,7 @@ class HeldBlobs:
 
     def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
         self._client, self._clock = client, clock
+        self._writers: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
 
     async def present(self) -> dict[str, set[str]]:
         """Return the digests that each stack has."""
@@ -87,7 +89,8 @@ class HeldBlobs:
                 await _commit(client, writer, blob)
 
         try:
-            await retry_while_locked(attempt, self._clock)
+            async with self._writers.setdefault(ref, asyncio.Lock()):  # two uploads may share a layer
+                await retry_while_locked(attempt, self._clock)
         except SwarmError as error:
             failure = classify_error(error, f"layer {blob.digest}")
             if not failure.retryable:

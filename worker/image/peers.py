@@ -72,6 +72,7 @@ class PeerReader:
         self._client, self._image_id, self._location, self._connect = client, image_id, location, connect
         self._failures: dict[str, str] = {}
         """Why each node is no longer tried, by its id."""
+        self._is_unreachable = False
         self._last_sender: dict[str, pb.ImageSource] = {}
 
     async def manifest(self, name: Reference) -> tuple[Descriptor, bytes]:
@@ -111,6 +112,7 @@ class PeerReader:
             except grpc.RpcError as failure:
                 if (error := to_error(failure)).code is not Code.NOT_FOUND:  # otherwise it may have other blobs
                     self._failures[source.node_id] = f"{source.name} at {source.address}: {error.message}"
+                    self._is_unreachable |= error.code is Code.UNAVAILABLE
             finally:
                 call.cancel()
         raise self._unavailable_error()
@@ -127,8 +129,6 @@ class PeerReader:
             reasons.insert(
                 0, f"its holder {down[0]} is down" if len(down) == 1 else f"its holders {', '.join(down)} are down"
             )
-        return SwarmError(
-            Code.UNAVAILABLE,
-            f"cannot fetch the image: {'; '.join(reasons) or 'no node holds it'}; bring a holder back, or upload "
-            f"{self._image_id} again",
-        )
+        fix = "check that nodes can reach those addresses" if self._is_unreachable else "bring a holder back"
+        problem = "; ".join(reasons) or "no node holds it"
+        return SwarmError(Code.UNAVAILABLE, f"cannot fetch the image: {problem}; {fix}, or upload the image again")

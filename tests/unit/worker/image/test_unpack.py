@@ -65,7 +65,7 @@ class FakeContainerd:
             await asyncio.sleep(0)
         return layer
 
-    async def commit(self, name: str, key: str) -> None:
+    async def commit(self, name: str, key: str, labels: object) -> None:
         self.made[name] = self.made.pop(key)
 
     async def usage(self, key: str) -> containerd.SnapshotUsage:
