@@ -45,6 +45,7 @@ from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
+from swarmpy.manager.api.token_uses import TokenUseRecorder
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.autoscaler.loop import Autoscaler
@@ -261,6 +262,7 @@ class Manager:
                 group.create_task(FeatureLevelGuard(self._store, self._settings.feature_level).run())
                 group.create_task(self._compaction.run())
                 group.create_task(self._supervise({AuxiliaryLoop.EVENT_HISTORY: lambda: self._events}).run())
+                group.create_task(self._supervise({AuxiliaryLoop.TOKEN_USES: lambda: self._servers.token_uses}).run())
                 group.create_task(
                     gc_tuning.scale_gc_threshold(lambda: len(self._dispatcher.connected_nodes()), self._clock)
                 )
@@ -424,6 +426,7 @@ class Manager:
             authority=self._authority,
             audit=self._audit,
             audit_writer=self._audit_writer,
+            token_uses=TokenUseRecorder(self._store, self._clock, self._forwarder),
             sso_logins=SsoLogins(self._store, self._clock, self._random_bytes, self._audit, http, sessions),
             session_writer=sessions,
             dispatcher=self._dispatcher,

@@ -65,6 +65,7 @@ from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.swarm_images import SwarmImagesServicer
+from swarmpy.manager.api.token_uses import TokenUseRecorder
 from swarmpy.manager.api.transfers import TransfersServicer
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
 from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
@@ -131,6 +132,7 @@ class GrpcServers:
     authority: CertificateAuthority
     audit: AuditTrail
     audit_writer: AuditWriter
+    token_uses: TokenUseRecorder
     sso_logins: SsoLogins
     session_writer: SessionWriter
     dispatcher: Dispatcher
@@ -217,6 +219,7 @@ class GrpcServers:
         payloads = PayloadsServicer(SecretAndConfigDataProvider(self.store), self._caller)
         payloads_pb2_grpc.add_PayloadsServicer_to_server(payloads, server)
         audit_pb2_grpc.add_AuditWriterServicer_to_server(self.audit_writer, server)
+        access_pb2_grpc.add_TokenUseWriterServicer_to_server(self.token_uses, server)
         sso_pb2_grpc.add_SessionWriterServicer_to_server(self.session_writer, server)
         tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(self._create_tunnel_broker(), server)
         tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.tunnels, peer_name), server)
@@ -279,7 +282,7 @@ class GrpcServers:
         return TunnelBroker(self.store, self.dispatcher.get_session, self.forwarder)
 
     def _create_caller_interceptor(self, audit: AuditTrail | None) -> CallerInterceptor:
-        return CallerInterceptor(self.store, self.clock, self.leader_tracker.read_barrier, audit)
+        return CallerInterceptor(self.store, self.clock, self.leader_tracker.read_barrier, audit, self.token_uses.note)
 
     def _create_forwarding_interceptor(self) -> ForwardingInterceptor:
         node_id = self.settings.identity.node_id

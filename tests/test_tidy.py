@@ -99,6 +99,7 @@ PURE: Final = (
     "manager/alerts/replicas.py",
     "manager/alerts/routing.py",
     "manager/alerts/tokens.py",
+    "manager/api/ready_events.py",
     "manager/analysis/comparison.py",
     "manager/analysis/judge.py",
     "manager/api/deploy_records.py",

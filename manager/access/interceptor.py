@@ -44,12 +44,19 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
     Args:
         read_barrier: waits until the store is up to date.
         audit: None on the nodes' port, since the manager that forwards a call records its failure.
+        on_token_use: is called with the id of each token that authenticates a call.
     """
 
     def __init__(
-        self, store: Store, clock: Clock, read_barrier: Callable[[], Awaitable[None]], audit: AuditTrail | None
+        self,
+        store: Store,
+        clock: Clock,
+        read_barrier: Callable[[], Awaitable[None]],
+        audit: AuditTrail | None,
+        on_token_use: Callable[[str], None],
     ) -> None:
         self._store, self._clock, self._read_barrier, self._audit = store, clock, read_barrier, audit
+        self._on_token_use = on_token_use
         self._up_to_date_at_s = clock.monotonic()
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
@@ -75,6 +82,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         self, method: str, metadata: Mapping[str, Any], handle: _Handle, request: Any, context: Any
     ) -> Any:
         caller, policy = await self._identify(method, metadata, context), policy_of(method)
+        if caller.token_id:
+            self._on_token_use(caller.token_id)
         with acting_as(caller):
             try:
                 check_policy(caller)

@@ -6,7 +6,7 @@ from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import TOKENS
+from swarmpy.manager.store.tables import TOKEN_USES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.access import Token, TokenKind
 
@@ -29,6 +29,9 @@ class TokenReaper:
             now_s = self._clock.now()
             obsolete = [token.id for token in self._store.view().all(TOKENS) if is_obsolete(token, now_s)]
             await self._store.update_each(obsolete, _delete)
+            view = self._store.view()
+            unowned = [use.id for use in view.all(TOKEN_USES) if view.get(TOKENS, use.id) is None]
+            await self._store.update_each(unowned, lambda tx, token_id: tx.delete(TOKEN_USES, token_id))
             await self._clock.sleep(INTERVAL_S)
 
 

@@ -34,6 +34,7 @@ class AuxiliaryLoop(enum.Enum):
     STATS = "stats have gaps, which keeps services from scaling down"
     SWARM_IMAGES = "lost copies of swarm images are not replaced, and unused images are not removed"
     TOKEN_REAPER = "expired tokens are not deleted"
+    TOKEN_USES = "the last use of tokens is not recorded"
     TRANSFERS = "moves, imports and restores of volumes do not continue, and their tasks may stay stopped"
     UPGRADES = "an upgrade does not continue"
     USER_PORT = "failures of the user port are not reported"

@@ -20,7 +20,7 @@ from swarmpy.manager.api.paging import read_page
 from swarmpy.manager.api.preconditions import check_version, checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.tables import TOKEN_USES, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
@@ -215,6 +215,8 @@ def _user_to_proto(user: User) -> pb.User:
 
 def token_to_proto(view: StoreView, token: Token) -> pb.Token:
     """Return a token as responses have it: without its digest and, for a session, with its current grants."""
+    if (use := unfiltered(view).get(TOKEN_USES, token.id)) is not None:
+        token = msgspec.structs.replace(token, last_used_at=use.at)
     if token.issuer_id:
         token = msgspec.structs.replace(token, grants=grants_of(unfiltered(view), token))
     return cast(pb.Token, to_proto(_without_digest(token)))

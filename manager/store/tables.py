@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from swarmpy.model import features
-from swarmpy.model.access import Token, User
+from swarmpy.model.access import Token, TokenUse, User
 from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.audit import AuditLogHead, AuditRecord
@@ -262,3 +262,4 @@ SWARM_IMAGES: Final[Table[SwarmImage]] = Table(
 ALERT_MUTES: Final[Table[AlertMute]] = Table(
     29, "alert_mutes", "alert mute", AlertMute, Scope.CUSTOM, features.ALERT_MUTES
 )
+TOKEN_USES: Final[Table[TokenUse]] = Table(30, "token_uses", "token use", TokenUse, Scope.ADMIN, features.TOKEN_USES)

@@ -94,6 +94,7 @@ class Token(Model, frozen=True):
     `digest` is the SHA-256 of the secret or of the certificate's key; no secret is stored. `expires_at` is a
     Unix time, or 0 for never. A session's `name` is the identity that its provider reported. A session has
     the current grants of those rules of the issuer `issuer_id` whose `conditions` its `subject` met when it logged in.
+    `last_used_at` is not stored here: responses take it from the token's `TokenUse`, and have 0 if there is none.
     """
 
     id: str
@@ -109,6 +110,7 @@ class Token(Model, frozen=True):
     issuer_id: str = ""
     subject: str = ""
     conditions: tuple[str, ...] = ()
+    last_used_at: float = 0.0
 
     def is_expired(self, now_s: float) -> bool:
         return 0 < self.expires_at <= now_s
@@ -119,6 +121,14 @@ class Token(Model, frozen=True):
         if not self.expires_at or self.kind is TokenKind.SESSION:
             return 0.0
         return min(EXPIRY_NOTICE_S, (self.expires_at - self.created_at) / 3)
+
+
+class TokenUse(Model, frozen=True):
+    """The Unix time of a recent use of the token `id`. As a row of its own, it leaves the token's version alone."""
+
+    id: str
+    at: float
+    version: int = 0
 
 
 class CallerIdentity(Model, frozen=True):

@@ -166,6 +166,9 @@ RECEIVER_OPTIONS: Final = 8
 ALERT_MUTES: Final = 8
 """Minimum feature level for muting alerts."""
 
+TOKEN_USES: Final = 8
+"""Minimum feature level for recording when a token was last used."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

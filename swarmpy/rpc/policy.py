@@ -250,6 +250,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Membership": {"JoinManagers LeaveManagers AdmitNode": _between_nodes(Runs.LEADER, Nodes.MANAGERS)},
     "TunnelBroker": {"RequestTunnel": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
     "AuditWriter": {"AppendAudit": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
+    "TokenUseWriter": {"StoreTokenUses": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
     "SessionWriter": {"StoreSession": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
     "Raft": {"Stream InstallSnapshot": _between_nodes(Runs.HERE, Nodes.RAFT_PEERS)},
 }

@@ -96,7 +96,7 @@ async def access_api():
         harness = AccessHarness(state_dir, store, stack)
         clock, random_bytes = harness.clock, random_source()
         guarded = GuardedStore(store, (check_roles, check_changes, check_quotas), ())
-        callers = CallerInterceptor(store, clock, harness.read_barrier, None)
+        callers = CallerInterceptor(store, clock, harness.read_barrier, None, lambda _: None)
         server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(), callers))
         control = control_servicer(guarded, clock, random_bytes, store)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)

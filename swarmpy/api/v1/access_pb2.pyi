@@ -19,6 +19,63 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class StoreTokenUsesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class UsedAtEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.float
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.float = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    USED_AT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def used_at(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
+        """Unix times, by token id"""
+
+    def __init__(
+        self,
+        *,
+        used_at: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["used_at", b"used_at"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoreTokenUsesRequest: _TypeAlias = StoreTokenUsesRequest  # noqa: Y015
+
+@_typing.final
+class StoreTokenUsesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoreTokenUsesResponse: _TypeAlias = StoreTokenUsesResponse  # noqa: Y015
+
+@_typing.final
 class Quota(_message.Message):
     """These five mirror swarmpy/model/access.py."""
 
@@ -132,6 +189,7 @@ class Token(_message.Message):
     ISSUER_ID_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
     CONDITIONS_FIELD_NUMBER: _builtins.int
+    LAST_USED_AT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     kind: _builtins.str
@@ -145,6 +203,7 @@ class Token(_message.Message):
     created_at: _builtins.float
     issuer_id: _builtins.str
     subject: _builtins.str
+    last_used_at: _builtins.float
     @_builtins.property
     def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]: ...
     @_builtins.property
@@ -165,10 +224,11 @@ class Token(_message.Message):
         issuer_id: _builtins.str = ...,
         subject: _builtins.str = ...,
         conditions: _abc.Iterable[_builtins.str] | None = ...,
+        last_used_at: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_kind", b"_kind", "kind", b"kind"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_kind", b"_kind", "conditions", b"conditions", "created_at", b"created_at", "created_by", b"created_by", "digest", b"digest", "expires_at", b"expires_at", "grants", b"grants", "id", b"id", "issuer_id", b"issuer_id", "kind", b"kind", "name", b"name", "subject", b"subject", "user_id", b"user_id", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_kind", b"_kind", "conditions", b"conditions", "created_at", b"created_at", "created_by", b"created_by", "digest", b"digest", "expires_at", b"expires_at", "grants", b"grants", "id", b"id", "issuer_id", b"issuer_id", "kind", b"kind", "last_used_at", b"last_used_at", "name", b"name", "subject", b"subject", "user_id", b"user_id", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__kind: _TypeAlias = _typing.Literal["kind"]  # noqa: Y015
     _WhichOneofArgType__kind: _TypeAlias = _typing.Literal["_kind", b"_kind"]  # noqa: Y015

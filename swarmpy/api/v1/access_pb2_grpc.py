@@ -486,3 +486,78 @@ class Access:
             timeout,
             metadata,
             _registered_method=True)
+
+
+class TokenUseWriterStub:
+    """Between managers: a follower reports the tokens that it has authenticated to the leader.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.StoreTokenUses = channel.unary_unary(
+                '/swarmpy.api.v1.TokenUseWriter/StoreTokenUses',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_access__pb2.StoreTokenUsesRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_access__pb2.StoreTokenUsesResponse.FromString,
+                _registered_method=True)
+
+
+class TokenUseWriterServicer:
+    """Between managers: a follower reports the tokens that it has authenticated to the leader.
+    """
+
+    def StoreTokenUses(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_TokenUseWriterServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'StoreTokenUses': grpc.unary_unary_rpc_method_handler(
+                    servicer.StoreTokenUses,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_access__pb2.StoreTokenUsesRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_access__pb2.StoreTokenUsesResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'swarmpy.api.v1.TokenUseWriter', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('swarmpy.api.v1.TokenUseWriter', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class TokenUseWriter:
+    """Between managers: a follower reports the tokens that it has authenticated to the leader.
+    """
+
+    @staticmethod
+    def StoreTokenUses(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.TokenUseWriter/StoreTokenUses',
+            swarmpy_dot_api_dot_v1_dot_access__pb2.StoreTokenUsesRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_access__pb2.StoreTokenUsesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

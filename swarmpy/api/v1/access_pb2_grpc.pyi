@@ -140,3 +140,31 @@ class AccessServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_access_pb2.RevokeTokenResponse, _abc.Awaitable[_access_pb2.RevokeTokenResponse]]: ...
 
 def add_AccessServicer_to_server(servicer: AccessServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
+class TokenUseWriterStub:
+    """Between managers: a follower reports the tokens that it has authenticated to the leader."""
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> TokenUseWriterAsyncStub: ...
+    StoreTokenUses: _grpc.UnaryUnaryMultiCallable[_access_pb2.StoreTokenUsesRequest, _access_pb2.StoreTokenUsesResponse]
+
+@_typing.type_check_only
+class TokenUseWriterAsyncStub(TokenUseWriterStub):
+    """Between managers: a follower reports the tokens that it has authenticated to the leader."""
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    StoreTokenUses: _aio.UnaryUnaryMultiCallable[_access_pb2.StoreTokenUsesRequest, _access_pb2.StoreTokenUsesResponse]  # type: ignore[assignment]
+
+class TokenUseWriterServicer(metaclass=_abc_1.ABCMeta):
+    """Between managers: a follower reports the tokens that it has authenticated to the leader."""
+
+    @_abc_1.abstractmethod
+    def StoreTokenUses(
+        self,
+        request: _access_pb2.StoreTokenUsesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_access_pb2.StoreTokenUsesResponse, _abc.Awaitable[_access_pb2.StoreTokenUsesResponse]]: ...
+
+def add_TokenUseWriterServicer_to_server(servicer: TokenUseWriterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -36,7 +36,15 @@ from swarmpy.model.access import Role, Token, User, is_granted
 if TYPE_CHECKING:
     from swarmpy.client import Client
 
-COLUMNS: Final = {"ID": "ID", "NAME": "Name", "KIND": "Kind", "USER": "User", "ROLES": "Roles", "EXPIRES": "Expires"}
+COLUMNS: Final = {
+    "ID": "ID",
+    "NAME": "Name",
+    "KIND": "Kind",
+    "USER": "User",
+    "ROLES": "Roles",
+    "EXPIRES": "Expires",
+    "LAST USED": "LastUsed",
+}
 
 
 @click.group(cls=CommandGroup, synonyms={"rm": "revoke"})
@@ -147,6 +155,7 @@ def _row(one: Token, user: User | None, now: float) -> dict[str, Any]:
         "User": user.name if user else "",
         "Roles": format_grants(user.grants if user else one.grants),
         "Expires": format_expiry(one, now),
+        "LastUsed": format_ago(one.last_used_at, now) if one.last_used_at else "",
         "CreatedAt": format_ago(one.created_at, now),
         "CreatedBy": one.created_by,
     }
