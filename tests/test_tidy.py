@@ -217,6 +217,8 @@ PURE: Final = (
     "worker/dataplane/dns/zone.py",
     "worker/health/probe.py",
     "worker/health/port_wait.py",
+    "worker/logs/matching.py",
+    "worker/logs/retention.py",
     "worker/session/stats/counters.py",
     "worker/task/state.py",
     "worker/volume/options.py",

@@ -114,7 +114,7 @@ class Grant(_message.Message):
     ALLOW_FIELD_NUMBER: _builtins.int
     QUOTA_FIELD_NUMBER: _builtins.int
     role: _builtins.str
-    """viewer, operator, deployer or admin"""
+    """viewer, log-reader, operator, deployer or admin"""
     @_builtins.property
     def stacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property

@@ -1,1 +1,1 @@
-"""Log drivers, their options, and positions in a task's log."""
+"""Log drivers and their options, the cluster's log settings, searches, and positions in a task's log."""
