@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import lzma
 import posixpath
 import tarfile
@@ -53,7 +54,7 @@ def read_archive(path: Path, directory: Path, skip: Collection[str]) -> tuple[Pa
             reader = _ArchiveReader(archive, path.name)
             entries, name = reader.entries()
             layers = reader.pack(entries, directory, skip)
-    except (tarfile.TarError, zlib.error, lzma.LZMAError, EOFError, msgspec.MsgspecError) as error:
+    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError, msgspec.MsgspecError) as error:
         reason = str(error).partition("\n")[0].removesuffix(":")
         raise invalid(
             f"{path.name} is not a complete image archive ({reason}): create it with `docker save`"
@@ -91,7 +92,10 @@ class _ArchiveReader:
             if len(files) != len(config.diff_ids):
                 raise self._corrupt(f"it lists {len(files)} layers, and its configuration {len(config.diff_ids)}")
             paths.update(zip(config.diff_ids, files, strict=True))
-        layers = {one: pack_layer(self._open(path), directory) for one, path in paths.items() if one not in skip}
+        # In the archive's order, because a compressed one is read from its start for each step back.
+        positions = {name: member.offset for name, member in self._members.items()}
+        missing = sorted(paths.keys() - set(skip), key=lambda one: positions.get(paths[one], 0))
+        layers = {one: pack_layer(self._open(paths[one]), directory) for one in missing}
         for diff_id, layer in layers.items():
             if layer.blob.diff_id != diff_id:
                 raise self._corrupt(f"layer {paths[diff_id]} does not match its digest")

@@ -21,6 +21,7 @@ class StoredImage:
 
     id: str
     config: ImageConfig
+    has_tag: bool = True
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ import json
 import secrets
 import sys
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from swarmpy.build.program import Program
@@ -70,12 +71,15 @@ class DockerBuilder:
                 # It fails for a missing image or platform, and before Docker 28.1 for the option itself.
                 with contextlib.suppress(SwarmError):
                     image = await self._inspect(name, *options)
-                    found[image.config.platform] = StoredImage(name, image.config)
+                    found[image.config.platform] = replace(image, id=name)
         return list(found.values())
 
     async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
-        if await self._is_local() and (layers := await self._export_by_push(image, diff_ids, directory)):
-            return layers
+        # A push needs a temporary tag, and Docker deletes an image along with its last tag.
+        if image.has_tag and await self._is_local():
+            layers = await self._export_by_push(image, diff_ids, directory)
+            if layers.keys() >= set(diff_ids):
+                return layers
         archive = directory / "image.tar"
         await self._docker.capture("save", f"--output={archive}", "--", image.id)
         skip = set(image.config.diff_ids) - set(diff_ids)
@@ -135,4 +139,4 @@ class DockerBuilder:
         }
         rootfs = {"type": "layers", "diff_ids": found["RootFS"].get("Layers") or []}
         raw = json.dumps({**config, "config": found.get("Config") or {}, "rootfs": rootfs}, sort_keys=True)
-        return StoredImage(found["Id"], parse_config(raw.encode()))
+        return StoredImage(found["Id"], parse_config(raw.encode()), has_tag=bool(found.get("RepoTags")))

@@ -11,7 +11,7 @@ import socket
 import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 import pytest
 import pytest_asyncio
@@ -156,7 +156,12 @@ async def test_docker_builds_a_stack(swarm, project, tmp_path):
     daemon.start()
     try:
         await until(daemon.is_responding, what="dockerd responds")
-        await check_the_cycle_of_changes(swarm, project, shell(swarm, project, environ), "blog")
+        run = shell(swarm, project, environ)
+        await check_the_cycle_of_changes(swarm, project, run, "blog")
+        # An image without a tag is exported with `docker save`, and must survive that.
+        (unnamed, *_) = await daemon.api.call("GET", "/images/json?filters=" + quote('{"dangling":["true"]}'))
+        assert "4 of 4 layers" in (await run(f"image push --swarm --builder docker {unnamed['Id'][7:19]}")).out
+        await daemon.api.call("GET", f"/images/{unnamed['Id']}/json")
     finally:
         daemon.api.close()
         daemon.stop()

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from swarmpy.shipping.builders import Builder, StoredImage
 
 BUILDER_ENV_VAR: Final = "SWARMPY_BUILDER"
+SLOW_EXPORT_S: Final = 3.0
+"""How long an export may take before a message explains the wait."""
 _BUILDERS: Final = ("docker", "buildah")
 _PROBE_TIMEOUT_S: Final = 30.0
 _ARCHIVE_SUFFIXES: Final = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2")
@@ -164,15 +166,20 @@ def push_to_swarm(session: Session, source: str, stack: str, choice: str | None,
     async def work(client: Client) -> SwarmImage:
         known = await client.swarm_images.layers(stack)
         with temporary_directory() as directory:
-            if is_archive:
-                image, saved_as = await asyncio.to_thread(read_archive, path, directory, known)
-                # The name in an OCI archive may be only a tag.
-                own = _short_name(saved_as) if set("/:") & set(saved_as) else image_name(path.name.partition(".")[0])
-            else:
-                image, own = await _pack_named(session, client, source, choice, known, directory), name
+            with session.warn_if_slow(f"Compressing the new layers of {source}...", SLOW_EXPORT_S):
+                if is_archive:
+                    image, saved_as = await asyncio.to_thread(read_archive, path, directory, known)
+                else:
+                    image, saved_as = await _pack_named(session, client, source, choice, known, directory), ""
+            own = name or _archive_name(path, saved_as)
             return await upload(session, client, stack, own, image, documents_of(image, known), quiet=quiet)
 
     session.echo(session.run(work).id)
+
+
+def _archive_name(path: Path, saved_as: str) -> str:
+    """Return the name of the image in an archive or, if it has none or only a tag, that of the file."""
+    return _short_name(saved_as) if set("/:") & set(saved_as) else image_name(path.name.partition(".")[0])
 
 
 def _short_name(reference: str) -> str:

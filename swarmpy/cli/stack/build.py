@@ -6,7 +6,7 @@ import codecs
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.cli.image.swarm_upload import choose_builder, documents_of, pack, temporary_directory
+from swarmpy.cli.image.swarm_upload import SLOW_EXPORT_S, choose_builder, documents_of, pack, temporary_directory
 from swarmpy.cli.image.swarm_upload import upload as upload_image
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model import features
@@ -145,11 +145,12 @@ class StackBuild:
         stored = await self._client.swarm_images.available(self._stack)
         known = {layer.diff_id: layer for one in reversed(stored) for layer in one.layers}
         with temporary_directory() as directory:
-            image = reuse_layers(await pack(builder, built, known, directory), known)
+            with self._session.warn_if_slow(f"Compressing the new layers of {name}...", SLOW_EXPORT_S):
+                image = reuse_layers(await pack(builder, built, known, directory), known)
             documents = documents_of(image, known)
-            same = [one.id for one in stored if one.fingerprint == documents.fingerprint]
-            if reference := next((one for one in (*current, *same) if one in same), None):
-                self._say(f"Image {name} is {'unchanged' if reference in current else 'already in the swarm'}")
+            same = {one.id for one in stored if one.fingerprint == documents.fingerprint}
+            if reference := next((one for one in current if one in same), None):
+                self._say(f"Image {name} is unchanged")
                 return reference
             if not upload:
                 return f"{repository(self._stack, name)}@{documents.digest}"

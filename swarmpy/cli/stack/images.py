@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from swarmpy.cli.flags.values import usage_error
 from swarmpy.client import ServiceFilter
 from swarmpy.errors import precondition
 from swarmpy.model import features
@@ -46,6 +47,10 @@ class StackImages:
     builder: str | None
     upload: bool
     quiet: bool
+
+    def __post_init__(self) -> None:
+        if self.builder and not self.build:
+            raise usage_error("--builder needs --build")
 
     async def provide(self, client: Client, desired: ConvertedStack) -> ConvertedStack:
         """Return the stack with an image for each service. Every image is uploaded before any service changes.
