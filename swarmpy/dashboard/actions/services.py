@@ -109,7 +109,7 @@ async def edit(
 
 def _effect(old: ServiceSpec, new: ServiceSpec) -> str:
     if new.mode.kind.is_job:
-        return "The job's next run uses this." if new.mode.schedule else "The job may run again."
+        return "The job's next run uses this." if new.mode.schedule else "The job runs again now."
     if replaces_tasks(old, new):
         return "The tasks are replaced according to the update policy. You can roll back afterwards."
     if old.task.placement != new.task.placement:

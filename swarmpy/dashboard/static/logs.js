@@ -2,6 +2,7 @@
 
 const MAX_LINES = 5000;
 const MAX_NOTICES = 5;
+const SAME_TIME_S = 0.001;
 const COLORS = 6;
 const clock = new Intl.DateTimeFormat(undefined, {
   month: "short",
@@ -53,12 +54,19 @@ function showNotices() {
 function showStoredLines(log, hasOlder) {
   draw();
   log.dataset.empty = parameter("until") ? "No lines match in this time range." : "No lines yet. New ones appear as they are written.";
-  if (hasOlder) {
-    const url = new URL(location);
-    url.searchParams.set("until", times.get(log.firstChild) + 0.001); // earlier lines may have the same time
-    Object.assign(document.getElementById("log-older"), { href: url, hidden: false });
-  }
+  if (hasOlder) linkToOlder(times.get(log.firstChild), times.get(log.lastChild));
   markMoment(log, Number(parameter("at")));
+}
+
+/** Link to the lines before the first. Ranges overlap, as lines can share a time, unless that would show the same. */
+function linkToOlder(first, last) {
+  const isOneBurst = last - first < SAME_TIME_S;
+  const url = new URL(location);
+  url.searchParams.set("until", first + (isOneBurst ? -SAME_TIME_S : SAME_TIME_S));
+  const textContent = isOneBurst
+    ? "More lines were written at this instant, and only the download has them. Show the lines before it"
+    : "These are only the last lines. Show earlier ones";
+  Object.assign(document.getElementById("log-older"), { href: url, textContent, hidden: false });
 }
 
 /** Draw a line at the moment that a timeline's entry links to, and scroll to it. */
