@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec import Placement
+from swarmpy.model.states import Availability
 from tests.support.images import Entry, ImageBuilder, busybox_image, digest_of
 from tests.support.overlay_swarm import OverlaySwarm, service
 from tests.support.swarm_images import upload
@@ -65,12 +66,30 @@ async def check_that_a_digest_gives_no_access(client, image):
     assert (await upload(client, "blog", image)).sent_layers == 2
 
 
+async def upload_and_drain_a_holder(swarm):
+    """Return the upload, which the two workers then hold."""
+    client, images = swarm.client, swarm.client.swarm_images
+    await swarm.set_availability(swarm.workers[1].name, Availability.DRAIN)
+    first = await upload(client, "shop", version(b"1"))
+    assert (first.sent_layers, len(first.status.ready_holders), first.warnings) == (2, 2, ())
+    assert swarm.manager.name in first.status.holders
+    await swarm.set_availability(swarm.workers[1].name, Availability.ACTIVE)
+    await client.drain(swarm.manager.name)
+    (moved,) = await images.list()
+    assert {node.name for node in swarm.workers} <= set(moved.holders)
+
+    async def has_two_holders():
+        return len((await images.list())[0].holders) == 2
+
+    await swarm.until(has_two_holders, what="the drained node has given up its copy")
+    await swarm.set_availability(swarm.manager.name, Availability.ACTIVE)
+    return first
+
+
 async def test_an_image_is_uploaded_once_and_survives_prunes_and_its_holders():
     async with OverlaySwarm(3) as swarm:
         client, images = swarm.client, swarm.client.swarm_images
-        first = await upload(client, "shop", version(b"1"))
-        assert (first.sent_layers, len(first.status.ready_holders), first.warnings) == (2, 2, ())
-        assert sorted(first.status.holders) == [node.name for node in swarm.workers]
+        first = await upload_and_drain_a_holder(swarm)
         second = await upload(client, "shop", version(b"2"))
         assert second.sent_layers == 1 and second.sent_bytes < 1000
         await check_that_an_upload_resumes(client)
