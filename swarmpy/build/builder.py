@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import posixpath
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -13,8 +15,14 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.build.base_images import BaseImageProvider, BaseImages, find_local_image
 from swarmpy.build.base_images import CredentialsProvider as CredentialsProvider
 from swarmpy.build.buildah import Buildah
-from swarmpy.build.context import parse_patterns
-from swarmpy.build.dockerfile import DockerfileImageReference, image_uses, platform_arguments, with_explicit_bases
+from swarmpy.build.context import change_digest, parse_patterns
+from swarmpy.build.dockerfile import (
+    DockerfileImageReference,
+    image_uses,
+    platform_arguments,
+    with_explicit_bases,
+    with_mount_digests,
+)
 from swarmpy.build.export import export_image, write_archive
 from swarmpy.client.images import pieces_of
 from swarmpy.daemon.node_address import primary_address
@@ -211,11 +219,27 @@ async def _provide_bases(
             provided.add((name, platforms[use]))
             await bases.provide(use.name, str(platforms[use]), aliases.get(use, ""))
     explicit = await asyncio.to_thread(with_explicit_bases, text, arguments, aliases)
+    explicit = await asyncio.to_thread(_with_mount_digests, explicit, spec)
     if explicit != text:
         rewritten = directory / "Dockerfile"
         await asyncio.to_thread(rewritten.write_text, explicit, "utf-8", "surrogateescape")
         spec = replace(spec, file=str(rewritten))
     return spec, file is not None and all(use.is_resolved for use in uses) and not bases.have_triggers
+
+
+def _with_mount_digests(dockerfile: str, spec: BuildSpec) -> str:
+    directories = {"": spec.context, **spec.contexts}
+    of_path = functools.cache(change_digest)
+
+    def digest(origin: str | None, source: str) -> str:
+        if origin is None:  # a stage may depend on any input of the build
+            return ascii((dockerfile, spec.arguments, [of_path(Path(one)) for one in directories.values()]))
+        if origin not in directories:
+            return ""
+        inside = "" if set(source) & set("$\"'") else posixpath.normpath(f"/{source}").lstrip("/")
+        return of_path(Path(directories[origin], inside))
+
+    return with_mount_digests(dockerfile, digest)
 
 
 def _with_ignore_file(spec: BuildSpec, directory: Path) -> BuildSpec:

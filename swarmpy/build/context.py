@@ -1,8 +1,10 @@
-"""A build's context: extraction of its archive, and the `.dockerignore` patterns that BuildKit clients apply."""
+"""A build's context: extraction of its archive, digests of its files, and `.dockerignore` patterns."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import hashlib
 import os
 import posixpath
 import tempfile
@@ -30,6 +32,25 @@ def extract_context(archive_file: IO[bytes], context: Path) -> None:
     context.mkdir()
     archive_file.seek(0)
     tar.unpack(archive_file, context, owners=os.geteuid() == 0)  # only root can chown
+
+
+def change_digest(path: Path) -> str:
+    """Return a digest that changes with a file's content or mode, or with the metadata of anything in a directory.
+
+    The files of a directory are not read, since it may be large and mostly ignored.
+    """
+    hasher = hashlib.sha256()
+    with contextlib.suppress(FileNotFoundError, PermissionError):  # the builder reports these if they matter
+        if path.is_file():
+            with path.open("rb") as file:
+                hasher.update(b"%o " % path.stat().st_mode + hashlib.file_digest(file, "sha256").digest())
+    for parent, directories, files in os.walk(path):
+        directories.sort()
+        for name in (*directories, *sorted(files)):
+            with contextlib.suppress(FileNotFoundError, PermissionError):
+                found = os.lstat(entry := Path(parent, name))
+                hasher.update(ascii((str(entry), found.st_mode, found.st_size, found.st_ctime_ns)).encode())
+    return hasher.hexdigest()
 
 
 def parse_patterns(text: str) -> tuple[str, ...]:

@@ -1,14 +1,15 @@
-"""Dockerfile analysis: the images that it references, and the secrets and SSH agents that its steps mount."""
+"""Dockerfile analysis: the images that it references, and what its steps mount."""
 
 from __future__ import annotations
 
 import posixpath
 import re
 import shlex
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from swarmpy.digest import hex_digest
 from swarmpy.registry.platforms import Platform
 
 _BACKTICK: Final = re.compile(r"(?:#[^\n=]*=[^\n]*\n)*#\s*escape\s*=\s*`", re.IGNORECASE)
@@ -148,6 +149,26 @@ def mount_ids(dockerfile: str, kind: str) -> tuple[str, ...]:
         if mount.get("type") == kind
     )
     return tuple(dict.fromkeys(names))
+
+
+def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]) -> str:
+    """Put an ARG before each RUN with bind mounts, whose value changes with the mounted files.
+
+    buildah's cache ignores those files, so it would reuse the step's old result. Arguments are part of its cache key.
+
+    Args:
+        digest: describes a mount, given its `from` and `source`. `from` is None if it names a stage.
+    """
+    lines, count = dockerfile.split("\n"), 0
+    stages = {uses[0].stage.lower() for uses in _parse_stages(dockerfile, {}) if uses[0].stage}
+    for word, rest, numbers in _parse_instructions(dockerfile):
+        binds = [mount for mount in _parse_mounts(rest.split()) if mount.get("type", "bind") == "bind"]
+        if word == "RUN" and binds:
+            places = [(mount.get("from", ""), mount.get("source", mount.get("src", "."))) for mount in binds]
+            value = "".join(digest(None if one.lower() in stages or one.isdigit() else one, at) for one, at in places)
+            count += 1
+            lines[numbers.start] = f"ARG SWARMPY_MOUNTS_{count}={hex_digest(value)}\n{lines[numbers.start]}"
+    return "\n".join(lines)
 
 
 def _parse_instructions(dockerfile: str) -> Iterator[tuple[str, str, range]]:

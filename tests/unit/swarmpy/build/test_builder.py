@@ -32,6 +32,7 @@ class Program:
         self.asked = ()
         self.tagged = []
         self.ignored = ""
+        self.dockerfile = ""
 
     async def capture(self, *words):
         if words[0] == "tag":
@@ -40,6 +41,7 @@ class Program:
 
     async def run(self, *words):
         self.asked = words
+        self.dockerfile = _read(words[words.index("--file") + 1]) if "--file" in words else ""
         self.ignored = "".join(_read(word.partition("=")[2]) for word in words if word.startswith("--ignorefile="))
         _write(words[words.index("--iidfile") + 1], f"sha256:{ID}")
 
@@ -117,6 +119,37 @@ async def test_only_the_layers_that_the_node_lacks_are_sent(tmp_path):
 async def test_all_layers_are_sent_if_the_base_cannot_be_reused(tmp_path, layers):
     _, images = await built(tmp_path, "FROM box\n", Images(layers, has_layers=False))
     assert NEW_LAYER in images.archive and BASE_LAYER in images.archive
+
+
+@pytest.mark.parametrize(
+    ("mount", "follows_others"),
+    [
+        ("type=bind,source=src/lock,target=/lock", False),
+        ("src=/src,target=/src", False),
+        ("from=extra,source=lock,target=/lock", False),
+        ("source=$NAME,target=/lock", True),
+        ("target=.", True),
+        ("from=First,source=/out,target=/out", True),
+    ],
+)
+async def test_a_step_is_not_cached_after_a_file_that_it_mounts_changes(tmp_path, mount, follows_others):
+    context = tmp_path / "context"
+    (context / "src").mkdir(parents=True)
+    (context / "Dockerfile").write_text(f"FROM box AS first\nFROM box\nRUN --mount={mount} \\\n  make\n")
+
+    async def cache_key():
+        program, spec = Program(), BuildSpec(context, contexts={"extra": str(context / "src")})
+        await build(SimpleNamespace(images=Images()), program, spec, None, tmp_path)
+        return program.dockerfile.split("\n")[2]
+
+    (context / "src/lock").write_text("1")
+    first = await cache_key()
+    assert first.startswith("ARG ") and await cache_key() == first
+    (context / "other").touch()
+    second = await cache_key()
+    assert (second != first) == follows_others
+    (context / "src/lock").write_text("22")
+    assert await cache_key() != second
 
 
 async def test_refresh_pulls_a_local_base(tmp_path):
