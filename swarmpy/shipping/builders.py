@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -64,13 +65,23 @@ class Builder(Protocol):
 
 
 def write_dockerfile(request: BuildRequest) -> str:
-    """Return the path of a build's Dockerfile, after writing it to a file if it is inline."""
+    """Return the path of a build's Dockerfile, after writing it to a file if it is inline or a symbolic link."""
     build = request.build
     if build.dockerfile_inline:
         path = request.directory / "inline.Dockerfile"
         path.write_text(build.dockerfile_inline, "utf-8")
         return str(path)
-    return build.dockerfile if is_remote_context(build.context) else str(Path(build.context, build.dockerfile))
+    if is_remote_context(build.context):
+        return build.dockerfile
+    path = Path(build.context, build.dockerfile)
+    if not path.is_symlink():
+        return str(path)
+    # BuildKit follows no link out of the Dockerfile's directory. The ignore file is named after the link.
+    copy = request.directory / "linked.Dockerfile"
+    for suffix in ("", ".dockerignore", ".containerignore"):
+        if (source := Path(f"{path}{suffix}")).is_file():
+            shutil.copyfile(source, f"{copy}{suffix}")
+    return str(copy)
 
 
 def write_secrets(request: BuildRequest) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -9,11 +10,13 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Final
 
-from swarmpy.errors import invalid
+from swarmpy.build.dockerfile import image_uses
+from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec import Ulimit
 from swarmpy.model.states import Runtime
 from swarmpy.model.swarm_image import image_name
 from swarmpy.registry.platforms import Platform, parse_platform
+from swarmpy.registry.reference import parse_reference
 from swarmpy.stack import values
 from swarmpy.stack.configs_secrets import SECRET, parse_data_declarations
 from swarmpy.stack.diagnostics import StackDiagnostics, did_you_mean
@@ -27,6 +30,7 @@ Keys = dict[str, YamlNode]
 SERVICE_CONTEXT: Final = "service:"
 """The prefix of an additional context that is the image of another service."""
 
+_DOCKERFILES: Final = ("Dockerfile", "dockerfile", "Containerfile")
 _SECRET_ID: Final = re.compile(r"[^,\"\s]+")
 
 
@@ -119,8 +123,13 @@ def has_build(service: YamlNode) -> bool:
     return "build" in service.mapping and service.mapping["build"].value is not None
 
 
-def group_builds(builds: Mapping[str, ComposeBuild], services: Sequence[StackService]) -> tuple[StackImage, ...]:
-    """Return the distinct images. As in Compose, a service without a build may name the `image` of one with a build."""
+def group_builds(
+    stack: str, builds: Mapping[str, ComposeBuild], services: Sequence[StackService]
+) -> tuple[StackImage, ...]:
+    """Return the distinct images.
+
+    As in Compose, a service without a build may name the image of one with a build: its `image`, or else STACK-SERVICE.
+    """
     names = {one.short: one.spec.task.container.image for one in services if one.spec.task.runtime is Runtime.CONTAINER}
     builds = {short: build for short, build in builds.items() if short in names}
     distinct: list[ComposeBuild] = []
@@ -132,16 +141,34 @@ def group_builds(builds: Mapping[str, ComposeBuild], services: Sequence[StackSer
         builders = [short for short in builds if builds[short] == build]
         own_names = [names[short] for short in builders if names[short] and "@" not in names[short]]
         tags = dict.fromkeys((*own_names, *(tag for short in builders for tag in builds[short].tags)))
-        users = [short for short in plain if names[short] in tags]
+        defaults = [f"{stack}{mark}{short}:latest".lower() for short in builders if not names[short] for mark in "-_"]
+        users = [short for short in plain if names[short] in (*tags, *defaults)]
         images.append(StackImage(replace(build, tags=tuple(tags)), (*builders, *users)))
     return tuple(images)
 
 
 def in_build_order(images: Sequence[StackImage]) -> list[StackImage]:
-    """Return the images with each after those that it uses as additional contexts."""
+    """Return the images with each after those that it uses: as additional contexts, or by name in its Dockerfile."""
     numbers = {short: number for number, image in enumerate(images) for short in image.services}
     bases = {n: [numbers[short] for short in image.build.base_services.values()] for n, image in enumerate(images)}
+    tagged = {tag: number for number, image in enumerate(images) for tag in image.build.tags}
+    for number, image in enumerate(images):
+        for base in (tagged[name] for name in _named_images(image.build) if name in tagged):
+            # In a cycle, the name can only mean an image that exists already.
+            if not find_cycle({**bases, number: [*bases[number], base]}):
+                bases[number].append(base)
     return [images[number] for number in TopologicalSorter(bases).static_order()]
+
+
+def _named_images(build: ComposeBuild) -> Iterator[str]:
+    """Yield the images that a build's Dockerfile names. The builder reports an unreadable file or an invalid name."""
+    text = build.dockerfile_inline
+    if not text and not is_remote_context(build.context):
+        with contextlib.suppress(OSError):
+            text = Path(build.context, build.dockerfile).read_text("utf-8-sig", "replace")
+    for use in image_uses(text, build.args, build.additional_contexts, target=build.target):
+        with contextlib.suppress(SwarmError):
+            yield parse_reference(use.name).familiar()
 
 
 def without_build_secrets(document: YamlNode) -> YamlNode:
@@ -189,9 +216,11 @@ def _parse_build(
         diagnostics.error(keys["dockerfile"], path, "has both dockerfile and dockerfile_inline: remove one")
     args = diagnostics.read(keys, "args", path, values.pairs) or {}
     inherited = {name: environ[name] for name, value in args.items() if value is None and name in environ}
+    context = text("context") or str(directory)
+    found = (name for name in _DOCKERFILES if not is_remote_context(context) and Path(context, name).is_file())
     return ComposeBuild(
-        context=text("context") or str(directory),
-        dockerfile=text("dockerfile") or "Dockerfile",
+        context=context,
+        dockerfile=text("dockerfile") or next(found, _DOCKERFILES[0]),
         dockerfile_inline=text("dockerfile_inline"),
         args={**{name: value for name, value in args.items() if value is not None}, **inherited},
         target=text("target"),

@@ -144,7 +144,7 @@ def convert(
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
     required_data, remarks = _required_data(data, specs.values()), format_warnings(diagnostics.warnings)
     return ConvertedStack(
-        converted, attached_networks, required_data, remarks, ambiguous, group_builds(builds, converted)
+        converted, attached_networks, required_data, remarks, ambiguous, group_builds(stack, builds, converted)
     )
 
 

@@ -7,11 +7,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 from heapq import heappop, heappush
+from typing import TypeVar
 
 from swarmpy.errors import invalid
 from swarmpy.model.service import SourceRevision
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.stack.files.tree import YamlNode
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -35,12 +38,12 @@ class StackService:
     source: SourceRevision | None = None
 
 
-def find_cycle(after: Mapping[str, Iterable[str]]) -> tuple[str, ...]:
+def find_cycle(after: Mapping[T, Iterable[T]]) -> tuple[T, ...]:
     """Return the names in a dependency cycle, each depending on the next, or () if there is no cycle."""
     try:
         TopologicalSorter(after).prepare()
     except CycleError as error:
-        names: list[str] = error.args[1][:0:-1]
+        names: list[T] = error.args[1][:0:-1]
         members = set(names)
         first = names.index(next(name for name in after if name in members))
         return (*names[first:], *names[:first])

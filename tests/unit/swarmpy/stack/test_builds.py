@@ -89,6 +89,28 @@ def test_a_base_is_built_before_the_builds_that_use_it(read):
     assert [image.name for image in in_build_order(stack.images)] == ["b", "a"]
 
 
+def test_a_build_whose_dockerfile_names_the_image_of_another_comes_after_it(read, tmp_path):
+    (tmp_path / "app/Dockerfile").write_text("ARG BASE\nFROM $BASE\nCOPY --from=docker.io/acme/tools:1 /a /a\n")
+    stack = read("""
+services:
+  app: {build: {context: app, args: [BASE=base]}}
+  base: {image: base, build: {dockerfile_inline: FROM base}}
+  tools: {image: "acme/tools:1", build: {dockerfile_inline: FROM base AS tools}}
+""")
+    assert [image.name for image in in_build_order(stack.images)] == ["base", "tools", "app"]
+
+
+def test_a_build_without_an_image_has_the_name_that_compose_gives_it(read):
+    stack = read("services: {web: {build: app}, a: {image: s-web}, b: {image: 's_web:latest'}, c: {image: 's-web:2'}}")
+    assert [image.services for image in stack.images] == [("web", "a", "b")]
+
+
+@pytest.mark.parametrize("name", ["dockerfile", "Containerfile"])
+def test_the_default_dockerfile_has_other_names(read, tmp_path, name):
+    (tmp_path / "app/Dockerfile").rename(tmp_path / "app" / name)
+    assert read("services: {web: {build: app}}").images[0].build.dockerfile == name
+
+
 @pytest.mark.parametrize(
     ("build", "message"),
     [
