@@ -18,6 +18,7 @@ from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import Covered, coverage
 from swarmpy.manager.backups.images import images_in_use
 from swarmpy.manager.backups.targets import unseal_access
+from swarmpy.manager.policy.quotes import masked_message
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
@@ -96,7 +97,7 @@ class BackupRunner:
         try:
             saved = await self._perform(job, statuses)
         except SwarmError as failure:
-            error = failure.message[:MAX_ERROR_LENGTH]
+            error = masked_message(self._store.view(), job.task_id, failure)[:MAX_ERROR_LENGTH]
         duration_s = self._clock.monotonic() - started_s
         _log.info("backup_job_ended", work=job.work.value, ids=job.ids, seconds=round(duration_s, 1), reason=error)
 

@@ -13,6 +13,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.backups import loader
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.targets import unseal_access
+from swarmpy.manager.policy.quotes import masked_message
 from swarmpy.manager.policy.volume_users import is_away
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, TASKS
@@ -86,9 +87,12 @@ class BackupSource:
                 break
             except SwarmError as error:
                 delay_s = next((one for one in LATER_DELAYS_S if one > self._clock.monotonic() - ready_s), 0.0)
-                if error.reason is not Reason.COMMAND_FAILED or not delay_s:
+                if error.reason is not Reason.COMMAND_FAILED:
                     raise
-                _log.info("dump_load_repeated", volume=volume, delay_s=delay_s, reason=error.message)
+                message = masked_message(self._store.view(), task_id, error)
+                if not delay_s:
+                    raise precondition(message, error.reason) from None
+                _log.info("dump_load_repeated", volume=volume, delay_s=delay_s, reason=message)
             await self._stop_loaders(transfer)
         loader.loader_task(self._store.view(), loader_id)  # a database that has crashed may have lost the last rows
         await self._stop_loaders(transfer)

@@ -10,8 +10,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.errors import SwarmError
 from swarmpy.legacy_messages import UNHEALTHY_PREFIX
-from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS
+from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.masking import HIDDEN, ValueMasker
 from swarmpy.model.payloads import split_payload_id
@@ -53,6 +54,15 @@ class QuoteMasker:
             output = status.not_ready_reason.removeprefix(prefix)
             status = replace(status, not_ready_reason=prefix + self.mask(view, task, output))
         return status
+
+
+def masked_message(view: StoreView, task_id: str, error: SwarmError) -> str:
+    """Return an error's message, masked if it quotes the output of a command that ran in the task."""
+    outcome, separator, output = error.message.partition(": ")
+    if error.reason is not Reason.COMMAND_FAILED or not output:
+        return error.message
+    task = view.get(TASKS, task_id)
+    return outcome + separator + (HIDDEN if task is None else QuoteMasker().mask(view, task, output))
 
 
 def _read_values(view: StoreView, version_id: str) -> ValueMasker | None:

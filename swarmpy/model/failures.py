@@ -58,7 +58,8 @@ def failure_times(tasks: Collection[Task]) -> tuple[list[float], list[float]]:
 
 def recent_failures(tasks: Collection[Task], now: float) -> RecentFailures:
     """Return the recent failures of the versions that a service's replicas run now."""
-    latest = _latest_tasks(tasks)
+    if not (latest := _latest_tasks(tasks)):
+        return RecentFailures([], [], 0)
 
     def recent(times: Iterable[float]) -> list[float]:
         return sorted(at for at in times if abs(now - at) < PATTERN_WINDOW_S)  # the clock may have been set back

@@ -165,6 +165,16 @@ async def test_a_backup_that_cannot_start_becomes_overdue(world):
 
 
 @scenario
+async def test_a_failed_dump_does_not_quote_the_services_password(world):
+    task = world.cluster.service(DATABASE).spec.task
+    await world.change(task=replace(task, container=replace(task.container, env=("PW=topsecret",))))
+    await world.cluster.wait(60)
+    world.target.refusals["save"] = precondition("exited with code 1: wrong password topsecret", Reason.COMMAND_FAILED)
+    await world.back_up(DUMP)
+    assert world.status().backup.error == "exited with code 1: wrong password <hidden>"
+
+
+@scenario
 async def test_a_policy_without_a_target_is_an_issue_until_there_is_one(world):
     await world.change(backup=BY_HAND)
     await world.cluster.wait(11)

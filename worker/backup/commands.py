@@ -68,7 +68,8 @@ async def _run(
     if result.error:
         raise precondition(f"the {what} command could not start: {result.error}")
     if result.exit_code != 0:
-        output = " ".join(errors.decode(errors="replace").split())
+        # A word that has lost its start may be the end of a password, which the managers could not mask.
+        output = " ".join(errors.decode(errors="replace").split()[len(errors) == _MAX_ERROR_BYTES :])
         message = f"the {what} command exited with code {result.exit_code}{output and ': '}{output}"
         raise precondition(message, Reason.COMMAND_FAILED)
 

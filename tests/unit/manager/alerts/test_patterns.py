@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from swarmpy.manager.orchestrator.restart import plan_restart
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.failures import MAX_FAILURE_TIMES, count_restarts, record_status
+from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import ModeKind, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
+from tests.support.store import put
+from tests.unit.manager.alerts.test_alerts import rig
 from tests.unit.manager.alerts.test_issues import NODE, NOW, failed, find, only_issue, service, task
+
+__all__ = ["rig"]
 
 CRASH = TaskStatus(state=TaskState.FAILED, exit_code=2)
 OUT_OF_MEMORY = {"state": TaskState.FAILED, "exit_code": 137, "reason": Reason.OUT_OF_MEMORY}
@@ -71,3 +79,34 @@ async def test_a_new_version_ends_a_pattern_and_the_restart_count():
     tasks = (failed(crash_times=ago(300, 200, 100), total_restarts=3), task(created_at=1.0))
     findings = await find(NODE, service(), *tasks)
     assert (findings.issues, findings.undecided, count_restarts(tasks)) == ([], set(), 0)
+
+
+@pytest.mark.parametrize(
+    ("uptime_s", "condition"),
+    [(20, "replicas_missing"), (55, "replicas_missing"), (61, "repeated_crashes"), (200, "repeated_crashes")],
+)
+async def test_crashes_at_any_pace_cause_one_alert_and_a_lasting_issue(rig, uptime_s, condition):
+    await put(rig.store, NODES, NODE)
+    await put(rig.store, SERVICES, service())
+    await rig.add()
+    clock = rig.clock
+    current, ends_at = task(created_at=clock.now(), ready_since=clock.now()), clock.now() + 900
+    async with rig.leading():
+        while clock.now() < ends_at:
+            await put(rig.store, TASKS, current)
+            await clock.advance(max(0.0, current.hold_until - clock.now()) + uptime_s)
+            assert not rig.sent() or [issue.condition for issue in rig.loop.list_issues()] == [condition]
+            crashed = record_status(
+                current, replace(CRASH, at=clock.now(), ready_since=current.ready_since), clock.now()
+            )
+            await put(rig.store, TASKS, replace(crashed, desired_state=TaskState.SHUTDOWN))
+            restart = plan_restart(crashed, RestartPolicy(), clock.now())
+            current = task(
+                f"t{clock.now()}",
+                created_at=clock.now(),
+                ready_since=max(clock.now(), restart.hold_until),
+                hold_until=restart.hold_until,
+                restarts=restart.restarts,
+                crash_times=crashed.crash_times,
+            )
+    assert (rig.sent(), rig.sent("condition")) == (["firing"], [condition])
