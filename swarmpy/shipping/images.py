@@ -67,10 +67,12 @@ class ImageDocuments:
     """The manifest or index of an image, followed by the documents that it refers to.
 
     Two images have the same `fingerprint` if they differ only in timestamps and build history.
+    `content_digests` covers all layers by digest, also those that are not sent: later fingerprints are made from it.
     """
 
     documents: tuple[bytes, ...]
     fingerprint: str
+    content_digests: Mapping[str, str]
 
     @property
     def digest(self) -> str:
@@ -125,4 +127,6 @@ def assemble(configs: Sequence[ImageConfig], blobs: Mapping[str, ImageBlob]) -> 
         contents.append((str(platform), config.settings, [one.content_digest or one.diff_id for one in layers]))
     if len(entries) > 1:
         documents.insert(0, msgspec.json.encode(Index(tuple(entries), media_type=OCI_INDEX)))
-    return ImageDocuments(tuple(documents), digest_of(json.dumps(contents, sort_keys=True).encode()))
+    used = (blobs[diff_id] for config in configs for diff_id in config.diff_ids)
+    fingerprint = digest_of(json.dumps(contents, sort_keys=True).encode())
+    return ImageDocuments(tuple(documents), fingerprint, {one.digest: one.content_digest for one in used})

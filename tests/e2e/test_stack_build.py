@@ -115,6 +115,7 @@ async def check_the_cycle_of_changes(swarm, project, run, stack):
 
     (project / "app/src/version").write_text("2")
     assert "Uploaded web: 1 of 4 layers" in (await run(f"{deploy} --build")).out
+    assert all(layer.content_digest for layer in (await swarm.client.swarm_images.layers(stack)).values())
     history = await swarm.client.services.history(f"{stack}_web")
     assert [entry.source.full for entry in history] == [f"{commit}-dirty", commit]
 

@@ -140,7 +140,7 @@ async def upload(
     result = await client.swarm_images.upload(
         *(stack, name, documents.documents, {layer.blob.digest: layer.path for layer in layers}),
         fingerprint=documents.fingerprint,
-        content_digests={layer.blob.digest: layer.blob.content_digest for layer in layers},
+        content_digests=documents.content_digests,
         on_progress=None if quiet else show,
     )
     for warning in result.warnings:
