@@ -47,7 +47,11 @@ TAKEN_FOR_GRANTED: Final = {
     "placement": ("swarmpy service create -d --name web nginx", "swarmpy service create -d --name api nginx"),
     "history": ("swarmpy service create -d --name web nginx",),
     "tasks": ("swarmpy service create -d --name web nginx",),
-    "logs": ("swarmpy service create -d --name web nginx", "swarmpy run -d --name db nginx"),
+    "logs": (
+        "swarmpy service create -d --name web nginx",
+        "swarmpy service create -d --name shop_web --label com.docker.stack.namespace=shop nginx",
+        "swarmpy run -d --name db nginx",
+    ),
 }
 """What a page takes for granted, as commands."""
 
