@@ -7,6 +7,9 @@ the text, and whatever may match a character that JSON escapes also matches any 
     ^GET "/a\\sb     becomes     (?:)GET (?:"|ESCAPE)/a(?:\\s|ESCAPE)b
 
 Only the rows that this finds are decoded, and then tested with the real pattern.
+
+A pattern sees a line as its reader does: without colors, and without the carriage return that a terminal adds. So in a
+block with colors, the relaxed pattern also allows them after each character.
 """
 
 from __future__ import annotations
@@ -23,11 +26,14 @@ MIN_FRAGMENT_ROW_BYTES: Final = PART_BYTES
 """A row that holds a fragment of a long line is longer than this, with its time and stream."""
 _MAX_MEMORY_BYTES: Final = 16 << 20
 _ESCAPE: Final = r"\\u....|\\."
+_COLOR: Final = re.compile(rb"\x1b\[[0-9:;]*[mK]")
+_STORED_COLORS: Final = r"(?:(?:\x1b|\\u001b)\[[0-9:;]*[mK])*"
 _TOKEN: Final = re.compile(
     r"""
       (?P<anchor>   [$^] | \\[AzbB] )
     | (?P<quoted>   \\Q .*? (?:\\E|\Z) )
-    | (?P<verbatim> \(\?P?<\w+> | \\[dw] | \\[-!#-/:-@\[\]-`{-~\ ] )
+    | (?P<operator> \(\?P?<\w+> | \(\?[-imsU]*[:)] | \{ (?:0|[1-9][0-9]*) (?:, (?:0|[1-9][0-9]*)?)? \} | [()|*+?] )
+    | (?P<verbatim> \\[dw] | \\[-!#-/:-@\[\]-`{-~\ ] | [^\\\[."\x00-\x1f\x7f] )
     | (?P<escapable>
           \[ \^? \]? (?: \[:\^?\w+:\] | \\. | [^\]\\] )* \]?
         | \\[pPx]\{[^}]*\}? | \\[pP]. | \\x.. | \\[0-7]{1,3} | \\. | [."\x00-\x1f\x7f]
@@ -37,8 +43,14 @@ _TOKEN: Final = re.compile(
 )
 
 
-def relax(pattern: str) -> str:
-    """Return a pattern that matches the stored row of every line that the valid `pattern` matches."""
+def relax(pattern: str, gap: str = "") -> str:
+    """Return a pattern that matches the stored row of every line that the valid `pattern` matches.
+
+    `gap` is a pattern for what a row may have after any character of its text.
+    """
+
+    def with_gap(character: str) -> str:
+        return f"(?:{character}{gap})" if gap else character
 
     def replace(token: re.Match[str]) -> str:
         match token.lastgroup:
@@ -46,11 +58,13 @@ def relax(pattern: str) -> str:
                 return "(?:)"
             case "quoted":
                 text = token[0][2:].removesuffix(r"\E")
-                return "".join(rf"(?:\x{{{ord(character):x}}}|{_ESCAPE})" for character in text)
+                return "".join(with_gap(rf"(?:\x{{{ord(character):x}}}|{_ESCAPE})") for character in text)
             case "escapable" if token[0] == r"\C":  # one byte, and an escape may stand for several
                 return r"(?:\C*)"
             case "escapable":
-                return f"(?:{token[0]}|{_ESCAPE})"
+                return with_gap(f"(?:{token[0]}|{_ESCAPE})")
+            case "verbatim":
+                return with_gap(token[0])
         return token[0]
 
     return _TOKEN.sub(replace, pattern)
@@ -62,17 +76,17 @@ class LineFilter:
     def __init__(self, pattern: str) -> None:
         """Compile a pattern. Raises ValueError if it is invalid."""
         self._search = _compile(pattern) if pattern else None
-        try:
-            self._search_stored = _compile(relax(pattern)) if pattern else None
-        except ValueError:  # relaxing made it too large, so every row is decoded
-            self._search_stored = None
+        self._search_plain_rows = _compile_relaxed(pattern, "")
+        self._search_colored_rows = _compile_relaxed(pattern, _STORED_COLORS)
 
     def in_block(self, block: bytes, decode: Callable[[bytes], LogLine | None]) -> list[LogLine]:
         """Return the matching lines in a block of stored rows. Corrupt rows and an unfinished last one are skipped."""
-        if self._search_stored is None or _may_have_fragments(block):
+        has_colors = b"\x1b" in block or rb"\u001b[" in block
+        search = self._search_colored_rows if has_colors else self._search_plain_rows
+        if search is None or _may_have_fragments(block):
             rows: Iterable[bytes] = block.split(b"\n")[:-1]
         else:
-            rows = _matching_rows(block, self._search_stored)
+            rows = _matching_rows(block, search)
         return self.select(filter(None, map(decode, rows)))
 
     def select(self, entries: Iterable[LogLine]) -> list[LogLine]:
@@ -86,7 +100,7 @@ class LineFilter:
         return [
             LogLine(line.at, line.stream, line.data + b"\n") if line.is_fragment else line
             for line in lines
-            if search(line.data.removesuffix(b"\n"), 0) is not None
+            if search(_COLOR.sub(b"", line.data).rstrip(b"\r\n"), 0) is not None
         ]
 
 
@@ -110,6 +124,14 @@ def _compile(pattern: str) -> _Search:
     except re2.error as error:
         raise ValueError(f"invalid pattern: {error.args[0].decode(errors='replace')}") from error
     return search
+
+
+def _compile_relaxed(pattern: str, gap: str) -> _Search | None:
+    """Return None if every row must be decoded: the pattern is empty, or relaxing makes it too large."""
+    try:
+        return _compile(relax(pattern, gap)) if pattern else None
+    except ValueError:
+        return None
 
 
 def _matching_rows(block: bytes, search: _Search) -> Iterator[bytes]:

@@ -46,12 +46,20 @@ LINES = st.lists(
 
 
 @settings(max_examples=150)
-@given(PATTERNS, st.lists(LINES.map(b"".join), min_size=8, max_size=8), st.sampled_from(LAYOUTS))
-def test_searching_stored_rows_finds_what_searching_their_text_finds(atoms, lines, layout):
+@given(PATTERNS, st.lists(LINES, min_size=8, max_size=8), st.sampled_from(LAYOUTS), st.sampled_from((b"", b"\x1b[1m")))
+def test_searching_stored_rows_finds_what_searching_their_text_finds(atoms, lines, layout, color):
     pattern = "".join(atom + ("" if atom == "|" else repeat) for atom, repeat in atoms)
-    block = layout.encode(1.0, Stream.STDOUT, [line + b"\n" for line in lines], {})
-    expected = [line + b"\n" for line in lines if re2.search(pattern.encode(), line)]
+    block = layout.encode(1.0, Stream.STDOUT, [color.join(line) + b"\n" for line in lines], {})
+    expected = [color.join(line) + b"\n" for line in lines if re2.search(pattern.encode(), b"".join(line))]
     assert [line.data for line in LineFilter(pattern).in_block(block, layout.decode)] == expected
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("pattern", ["^ERROR: db down$", "(?i)error: DB", r"\QR: \Ed{1,2}b \w+$", r"[O]\pL\:.\x64"])
+def test_pattern_sees_neither_colors_nor_the_carriage_return_of_a_terminal(layout, pattern):
+    lines = [b"\x1b[1;31mERROR\x1b[0m\x1b[K: db \x1b[4mdown\x1b[m\r\n", b"ERROR: db down\r\n", b"\x1b[32mINFO\x1b[0m\n"]
+    block = layout.encode(1.0, Stream.STDOUT, lines, {})
+    assert [line.data for line in LineFilter(pattern).in_block(block, layout.decode)] == lines[:2]
 
 
 @settings(max_examples=40)
