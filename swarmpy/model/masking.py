@@ -18,7 +18,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote, quote_plus, unquote
 
 from swarmpy.model.task import sanitize_text
 
@@ -83,7 +83,15 @@ def _parts(value: str) -> Iterator[str]:
         if len(piece) >= _SHORT or piece in passwords:
             yield piece
             if not piece.isalnum() or not piece.isascii():
-                yield from (" ".join(piece.split()), quote(piece, safe="", errors="replace"), json.dumps(piece)[1:-1])
+                yield from _encodings(piece)
+
+
+def _encodings(text: str) -> Iterator[str]:
+    """Yield a text as it appears on one line, in URLs and forms, in JSON, and in Python's tracebacks."""
+    data = text.encode(errors="replace")
+    yield from (" ".join(text.split()), quote(data, safe=""), quote_plus(data))
+    yield from (json.dumps(text)[1:-1], json.dumps(text, ensure_ascii=False)[1:-1])
+    yield from (repr(text)[1:-1], repr(data)[2:-1])
 
 
 def _common_length(one: str, other: str) -> int:
