@@ -46,6 +46,7 @@ class _Style:
 
 def parse_spans(line: str) -> list[Span]:
     """Return a line's text without control characters, split where its style changes. A style ends with its line."""
+    line = line.strip("\r").replace("\r", " ")  # the states of a progress bar must not run together
     spans, style, parts = [], _Style(), _ESCAPE_SEQUENCE.split(line)  # text and parameters alternate
     if len(parts) // 2 > MAX_SEQUENCES:
         parts = ["".join(parts[::2])]

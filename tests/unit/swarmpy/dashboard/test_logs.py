@@ -38,9 +38,10 @@ def line(data):
         ("\x1b[38;5;196;4ma\x1b[38;2;0;10;255mb", [("a", "fg-1 underline"), ("b", "fg-4 underline")]),
         ("\x1b[38ma\x1b[38;2;1mb", [("a", ""), ("b", "")]),
         ("\x1b]0;title\x07\x1b[2K\x1b(Ba\0\tb\r", [("a\tb", "")]),
+        ("\r10\r50\r100\r", [("10 50 100", "")]),
         ("\x1b[31ma" * (MAX_SEQUENCES + 1), [("a" * (MAX_SEQUENCES + 1), "")]),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 def test_escape_sequences_become_classes(text, spans):
     assert parse_spans(text) == spans
