@@ -28,6 +28,8 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Grant, Role
+from swarmpy.model.hook import hook_job_name
+from swarmpy.model.logs.log_options import has_local_copy
 from swarmpy.model.logs.search import (
     MIN_ID_PREFIX,
     FoundLine,
@@ -109,6 +111,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         searched = {one.node.id: one.searched_at for one in results if one.searched_at}
         # Without a pattern, a subscription can read an older node's current tasks.
         yield pb.SearchLogsResponse(missing=_missing(one for one in results if one.is_supported or request.grep))
+        yield pb.SearchLogsResponse(warnings=_without_local_copy(self._store.view(), subject))
         caught_up = pb.SearchLogsResponse(caught_up_at=min(searched.values(), default=started_at))
         follows = request.follow and not 0 < request.until < started_at
         if follows:
@@ -122,6 +125,9 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         subject = _resolve(self._store.view(), request.ref, "")
         with ExitStack() as open_requests:
             results = await self._ask_nodes(subject, None, open_requests)
+            if subject.name:  # its before-update commands had the same secrets to leak
+                job_name = hook_job_name(subject.name)
+                results += await self._ask_nodes(_Subject(job_name, name=job_name), None, open_requests)
         _require_found(subject, results)
         tasks, size_bytes = sum(one.task_count for one in results), sum(one.purged_bytes for one in results)
         return pb.PurgeLogsResponse(tasks=tasks, size_bytes=size_bytes, missing=_missing(results))
@@ -255,9 +261,18 @@ def _optional(request: Any, field: str) -> int | None:
 
 
 def _missing(results: Iterable[NodeResult]) -> list[pb.MissingNode]:
-    return [
-        pb.MissingNode(node_id=one.node.id, name=one.node.name, reason=one.problem) for one in results if one.problem
-    ]
+    failed = {one.node.id: one for one in results if one.problem}
+    return [pb.MissingNode(node_id=one.node.id, name=one.node.name, reason=one.problem) for one in failed.values()]
+
+
+def _without_local_copy(view: StoreView, subject: _Subject) -> list[str]:
+    """Return a warning for each of the subject's services whose log driver leaves nothing to search."""
+    services = filter(None, (view.get(SERVICES, one) for one in {task.service_id for task in subject.tasks(view)}))
+    return sorted(
+        f"service {service.name} keeps no logs on its nodes: its log driver, {driver.name}, has no local copy"
+        for service in services
+        if not has_local_copy(driver := service.spec.task.log_driver)
+    )
 
 
 def _to_found_line(line: control_pb2.LogLine) -> FoundLine:

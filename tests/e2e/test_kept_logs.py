@@ -94,6 +94,25 @@ async def test_reused_name_shows_each_stack_only_its_own_logs_until_they_are_pur
     assert re.search("(?i)purge.*a_b_web", (await swarm.manager.cli("audit")).out)
 
 
+async def test_purge_includes_the_before_update_command(swarm):
+    hook = ("--before-update", "echo leaked")
+    await swarm.manager.cli("service", "create", "--process", "--detach", "--name", "app", *hook, "sleep", "1000")
+    await swarm.running("app", 1)
+    assert await read(swarm.client, "app.before-update") == ["leaked"]
+    await swarm.client.purge_logs("app")
+    assert await read(swarm.client, "app.before-update") == []
+
+
+async def test_search_does_not_silently_find_less_than_was_asked_for(swarm):
+    logs = ("service", "logs", "--raw")
+    await swarm.create(script("words", "echo one; echo two; echo three; exec sleep 1000"))
+    await wait_for_lines(swarm, "words", 3)
+    assert (await swarm.manager.cli(*logs, "--grep", "(?i)ONE", "--grep", "two", "words")).out == "one\ntwo\n"
+    assert "swap them" in (await swarm.manager.cli(*logs, "--since", "1h", "--until", "2h", "words", check=False)).err
+    await swarm.manager.cli("service", "update", "--detach", "--log-driver", "none", "words")
+    assert "words keeps no logs on its nodes" in (await swarm.manager.cli(*logs, "words")).err
+
+
 async def test_name_of_a_removed_service_wins_over_an_id_that_starts_with_it(swarm):
     prefix = (await swarm.create(script("other", "echo of other; exec sleep 1000")))[:5]
     await wait_for_lines(swarm, prefix, 1)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -25,7 +25,13 @@ if TYPE_CHECKING:
 
 _OPTIONS: Final = (
     click.option("-f", "--follow", is_flag=True, help="Follow the log output."),
-    click.option("--grep", default="", metavar="PATTERN", help="Show only lines that match an RE2 regular expression."),
+    click.option(
+        "--grep",
+        "patterns",
+        multiple=True,
+        metavar="PATTERN",
+        help="Show only lines that match an RE2 regular expression; (?i) ignores case. May be repeated.",
+    ),
     click.option(
         "-n",
         "--tail",
@@ -106,8 +112,18 @@ class _PrefixFormat:
 
 
 def _show_logs(
-    session: Session, ref: str, stack: str, *, follow: bool, grep: str, tail: str, since: str, until: str, **flags: bool
+    session: Session,
+    ref: str,
+    stack: str,
+    *,
+    follow: bool,
+    patterns: Sequence[str],
+    tail: str,
+    since: str,
+    until: str,
+    **flags: bool,
 ) -> None:
+    grep = patterns[0] if len(patterns) == 1 else "|".join(f"(?:{pattern})" for pattern in patterns)
     if tail != "all" and not (units.is_whole_number(tail) and int(tail) < 2**63):
         raise usage_error(f'invalid argument "{tail}" for "--tail": use a number or "all"')
     if not grep.isascii() and grep != grep.encode(errors="replace").decode():
@@ -118,6 +134,8 @@ def _show_logs(
         "since": parse_time_flag("since", since, session.now()) if since else 0.0,
         "until": parse_time_flag("until", until, session.now()) if until else 0.0,
     }
+    if 0 < extent["until"] < extent["since"]:
+        raise usage_error(f'"--since {since}" is later than "--until {until}": swap them')
 
     async def work(client: Client) -> None:
         prefix_format = _PrefixFormat(**flags)
