@@ -55,6 +55,12 @@ def test_rows_round_trip(layout: LogFileFormat, lines: list[bytes], unfinished: 
     assert [layout.decode(s) for s in stored.split(b"\n")[:-1]] == [LogLine(AT, Stream.STDOUT, p) for p in pieces]
 
 
+@pytest.mark.parametrize("layout", LAYOUTS, ids=lambda layout: layout.file_name)
+def test_row_after_zeroed_rows_is_read(layout: LogFileFormat) -> None:
+    row = layout.encode(AT, Stream.STDOUT, [b"a\0b\n"], {})
+    assert layout.decode(bytes(100) + row[:-1]) == LogLine(AT, Stream.STDOUT, b"a\0b\n")
+
+
 def test_fragment_round_trips() -> None:
     piece = b"x" * PART_BYTES
     assert decode_json(encode_json(AT, Stream.STDOUT, [piece])[:-1]) == LogLine(AT, Stream.STDOUT, piece)
