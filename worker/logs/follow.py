@@ -48,7 +48,7 @@ async def read_log(
         OSError: if the log cannot be read.
     """
     until = log_range.until or math.inf
-    cursor = LogCursor(store.directory(task_id), tail=log_range.tail, since=log_range.since, until=until)
+    cursor = LogCursor(store.locate(task_id), tail=log_range.tail, since=log_range.since, until=until)
     registered: list[list[Callable[[], None]]] = []
     try:
         while True:
@@ -78,6 +78,8 @@ async def read_log(
                                 [LogLine(at, _STREAM[stream], data) for at, stream, data in value]
                             ):
                                 yield part
+            if cursor.move_to(store.locate(task_id)):
+                continue
             if not (live and log_range.follow) or cursor.ended:
                 return
             await changed.wait()

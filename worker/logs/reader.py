@@ -113,6 +113,11 @@ class LogCursor:
     def close(self) -> None:
         self._seek(None, 0)
 
+    def move_to(self, directory: Path) -> bool:
+        """Continue in the log's current directory. Return whether it has been renamed."""
+        previous, self._directory = self._directory, directory
+        return previous != directory
+
     def read(self) -> list[LogLine] | None:
         """Read one more block and return its matching lines, possibly none.
 

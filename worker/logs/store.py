@@ -210,6 +210,11 @@ class LogStore:
         """Return the directory of a task's log files."""
         return self._tasks / task_id / "logs"
 
+    def locate(self, task_id: str) -> Path:
+        """Return the directory that has a task's log files now: the archive's, once the task has been removed."""
+        kept = self.archive.directory(task_id)
+        return kept if task_id not in self._open and kept.is_dir() else self.directory(task_id)
+
     def driver_for(self, task: Assignment) -> LogDriver:
         """Return a task's log driver: its own or, for a service without log settings, the cluster's default."""
         driver = task.version.task.log_driver

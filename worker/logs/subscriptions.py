@@ -128,8 +128,7 @@ class LogSubscriptions:
                 group.create_task(self._serve_task(subscription, task_id))
 
     async def _serve_task(self, subscription: Subscription, task_id: str) -> None:
-        directory = self._store.directory(task_id)
-        if not self._is_live(task_id) and not directory.is_dir():
+        if not self._is_live(task_id) and not self._store.locate(task_id).is_dir():
             await self._send(LogChunk(subscription.id, task_id, problem=f"task {task_id} has no log on this node"))
             return
         reading = read_log(self._store, task_id, subscription.range_for(task_id), self._is_live, asyncio.Event())

@@ -63,7 +63,8 @@ class SubscriptionsHarness:
 @pytest.fixture
 async def harness(tmp_path: Path) -> AsyncIterator[SubscriptionsHarness]:
     async with asyncio.TaskGroup() as group:
-        harness = SubscriptionsHarness(tmp_path, group)
+        (tmp_path / "tasks").mkdir()
+        harness = SubscriptionsHarness(tmp_path / "tasks", group)
         yield harness
         harness.subscriptions.close()
     harness.store.close()
@@ -108,6 +109,22 @@ async def test_unknown_task_is_reported(harness: SubscriptionsHarness) -> None:
         LogChunk("s", "x", problem="task x has no log on this node"),
         LogChunk("s", done=True),
     ]
+
+
+async def test_task_that_is_removed_before_or_while_it_is_read_loses_no_lines(harness: SubscriptionsHarness) -> None:
+    await harness.prints("a", "one\n")
+    await harness.ends("a")
+    log, kept = harness.store.directory("a"), harness.store.archive.directory("a")
+    (log / "json.log.1").write_bytes((log / "json.log").read_bytes().replace(b"one", b"rotated"))
+    harness.room.clear()
+    harness.subscriptions.start(Subscription("slow", ("a",), LogRange(follow=True)))
+    await settle()
+    kept.parent.mkdir()
+    log.rename(kept)
+    harness.subscriptions.start(Subscription("late", ("a",), LogRange(follow=True)))
+    harness.room.set()
+    await settle()
+    assert harness.text("slow") == harness.text("late") == "rotated\none\n"
 
 
 async def test_tasks_may_join_a_subscription(harness: SubscriptionsHarness) -> None:
