@@ -169,7 +169,7 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
     await anna.get_by_role("link", name="History", exact=True).click()
     await expect(anna.locator("#version-2")).to_contain_text("sso:anna@acme.test")
     await team.swarm.client.converge((await team.swarm.client.services.get("shop_web")).service)
-    await anna.get_by_role("link", name="Logs", exact=True).click()
+    await anna.locator("#tabs").get_by_role("link", name="Logs", exact=True).click()
     await expect(anna.locator("#log")).to_contain_text("hello")
     pages = [anna]
     if XTERM_FILE.exists():

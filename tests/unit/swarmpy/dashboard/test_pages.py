@@ -57,6 +57,12 @@ def named(name, **fields):
     return Service(f"id-{name}", spec.ServiceSpec(name=name), **fields)
 
 
+def alerts_with_markup():
+    receiver = ReceiverStatus(X, X, X, last_error=X, stacks=(X,), severities=(X,), header_names=(X,))
+    mute = AlertMute(X, MuteKind.STACK, X, X, comment=X, created_by=X)
+    return SimpleNamespace(list=returning([receiver]), mutes=returning([mute]))
+
+
 def client_with_markup():
     """Return a cluster with markup in every string, even in those that validation would reject."""
     labels, files = {X: X, spec.STACK_LABEL: X}, (spec.FileReference(X),)
@@ -104,9 +110,7 @@ def client_with_markup():
     client.backups = SimpleNamespace(list=returning([backed_up, BackupStatus(id=X, schedule=X, problem=X)]))
     moved = VolumeTransfer(id=X, volumes=(X,), node_name=X, old_node_id=X, old_node_name=X, error=X, created_at=1.0)
     client.transfers = SimpleNamespace(list=returning([moved]))
-    receiver = ReceiverStatus(X, X, X, last_error=X, stacks=(X,), severities=(X,), header_names=(X,))
-    mute = AlertMute(X, MuteKind.STACK, X, X, comment=X, created_by=X)
-    client.alerts = SimpleNamespace(list=returning([receiver]), mutes=returning([mute]))
+    client.alerts = alerts_with_markup()
     client.services.explain = returning((NodeVerdict("n1", X, (X,)),))
     traffic = RouteStats(route.address, responses_per_s={"2xx": 7.0, "5xx": 0.5}, latency_s=0.012)
     client.stats.services = returning([ServiceStats("s1", X, routes=(traffic,))])
