@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import random
+import shutil
 from pathlib import Path
 from typing import Final
 
@@ -36,6 +38,12 @@ class Application:
         )
         self.environ = {**os.environ, "CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(directory)}
         (directory / "config.json").write_text("{}")
+
+    def checkout(self, name: str) -> Application:
+        """Return the same application with a build context of its own."""
+        other = copy.copy(self)
+        other.context = shutil.copytree(self.context, self.context.with_name(name))
+        return other
 
     def write_stack(self, source: str, replicas: int) -> str:
         """Write a stack file whose one service has `source`, such as `build: .`, and return its path."""

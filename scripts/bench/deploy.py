@@ -4,7 +4,7 @@
 
 Needs root. Compares `stack deploy --build` with `docker push` to Debian's registry and `docker stack deploy`. On both
 sides the client is a fourth host, the nodes already run the previous version, and the service has the default update
-settings: one task at a time. The task lists are polled.
+settings: one task at a time. The two systems take turns, and their task lists are polled up to 0.25 s apart.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
@@ -38,8 +38,6 @@ from tests.support.docker_registry import DockerRegistry
 NODES: Final = 3
 TARGET_RATIO: Final = 0.5
 _REGISTRY_HOST_NUMBER: Final = 101
-_SETTLE_S: Final = 6.0
-"""The pause between rounds, in which an update passes its monitoring period of 5 s."""
 _DOCKERD_OPTIONS: Final = ("--storage-driver=overlay2", "--insecure-registry=10.83.0.0/24")
 
 
@@ -90,35 +88,30 @@ async def developer_with_docker(app: Application, directory: Path) -> AsyncItera
         yield developer
 
 
-async def measure_rounds(
-    name: str, deploy_change: Callable[[], Awaitable[Deployment]], rounds: int
-) -> list[Deployment]:
-    """Return the first deployment, which ships the base image, and then those of the changes."""
-    results = []
-    for _ in range(1 + rounds):
-        results.append(await deploy_change())
-        print(f"{name}: {results[-1].seconds:.2f} s, {results[-1].sent_bytes} bytes", flush=True)
-        await asyncio.to_thread(os.sync)
-        await asyncio.sleep(_SETTLE_S)
-    return results
-
-
 async def measure(directory: Path, megabytes: int, rounds: int) -> None:
     app = await asyncio.to_thread(Application, directory, megabytes)
     await load_base(app)
-    async with developer_with_swarm(app, NODES) as ours:
-        results = {"swarmpy": await measure_rounds("swarmpy", ours.deploy_change, rounds)}
-    if reason := docker_unavailable_reason():
-        print(f"Docker is skipped: {reason}")
-    else:
-        async with developer_with_docker(app, directory) as theirs:
-            results["Docker"] = await measure_rounds("Docker", theirs.deploy_change, rounds)
-    seconds = {name: round(median([one.seconds for one in changes]), 3) for name, (_, *changes) in results.items()}
+    async with AsyncExitStack() as stack:
+        systems = {"swarmpy": (await stack.enter_async_context(developer_with_swarm(app, NODES))).deploy_change}
+        if reason := docker_unavailable_reason():
+            print(f"Docker is skipped: {reason}")
+        else:
+            docker = await stack.enter_async_context(developer_with_docker(app.checkout("docker"), directory))
+            systems["Docker"] = docker.deploy_change
+        async with asyncio.TaskGroup() as group:  # the first deployments ship the base image, and are not timed
+            first = {name: group.create_task(deploy()) for name, deploy in systems.items()}
+        changes: dict[str, list[Deployment]] = {name: [] for name in systems}
+        for _ in range(rounds):
+            for name, deploy in systems.items():
+                await asyncio.to_thread(os.sync)
+                changes[name].append(await deploy())
+                print(f"{name}: {changes[name][-1].seconds:.2f} s", flush=True)
+    seconds = {name: round(median([one.seconds for one in some]), 3) for name, some in changes.items()}
     print_table(
-        ("system", "change s", "change bytes", "first deploy s", "first deploy bytes"),
+        ("system", "change s", "change: sent bytes", "first deploy: sent bytes"),
         [
-            (name, seconds[name], median([one.sent_bytes for one in changes]), first.seconds, first.sent_bytes)
-            for name, (first, *changes) in results.items()
+            (name, seconds[name], median([one.sent_bytes for one in some]), first[name].result().sent_bytes)
+            for name, some in changes.items()
         ],
     )
     report("deploy", seconds["swarmpy"], seconds.get("Docker"), "s", target=TARGET_RATIO, megabytes=megabytes)
