@@ -17,6 +17,8 @@ from swarmpy.cli.image.credentials import auth_for
 from swarmpy.cli.image.layer_progress import LayerProgressPrinter
 from swarmpy.docker_json.layer_stages import PUSH_LABELS
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.model import features
+from swarmpy.model.access import Role, is_granted
 from swarmpy.model.image import PullStep
 from swarmpy.model.swarm_image import ImageBlob, SwarmImage, image_name
 from swarmpy.registry.reference import parse_reference
@@ -40,6 +42,22 @@ SLOW_EXPORT_S: Final = 3.0
 _BUILDERS: Final = ("docker", "buildah")
 _PROBE_TIMEOUT_S: Final = 30.0
 _ARCHIVE_SUFFIXES: Final = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2")
+
+
+async def check_may_upload(client: Client, stack: str) -> None:
+    """Raise what would refuse an upload for a stack, before a build or an export takes its time."""
+    if (await client.cluster.get()).cluster.feature_level < features.SWARM_IMAGES:
+        raise precondition(
+            "the swarm cannot keep images while a manager runs an older release or an upgrade is not finalized: see "
+            "`swarmpy swarm upgrade`, or push the images to a registry"
+        )
+    if client.has_node or is_granted((await client.users.whoami()).grants, Role.DEPLOYER, stack):
+        return
+    if not stack:
+        raise SwarmError(Code.PERMISSION_DENIED, "you may upload images only for your own stacks: add --stack STACK")
+    raise SwarmError(
+        Code.PERMISSION_DENIED, f"you may not deploy stack {stack}: ask an admin for the role deployer on it"
+    )
 
 
 async def choose_builder(session: Session, client: Client, choice: str | None, on_output: OutputCallback) -> Builder:
@@ -164,6 +182,7 @@ def push_to_swarm(session: Session, source: str, stack: str, choice: str | None,
     name = "" if is_archive else _short_name(source)
 
     async def work(client: Client) -> SwarmImage:
+        await check_may_upload(client, stack)
         known = await client.swarm_images.layers(stack)
         with temporary_directory() as directory:
             with session.warn_if_slow(f"Compressing the new layers of {source}...", SLOW_EXPORT_S):

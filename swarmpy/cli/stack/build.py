@@ -6,11 +6,16 @@ import codecs
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.cli.image.swarm_upload import SLOW_EXPORT_S, choose_builder, documents_of, pack, temporary_directory
+from swarmpy.cli.image.swarm_upload import (
+    SLOW_EXPORT_S,
+    check_may_upload,
+    choose_builder,
+    documents_of,
+    pack,
+    temporary_directory,
+)
 from swarmpy.cli.image.swarm_upload import upload as upload_image
-from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model import features
-from swarmpy.model.access import Role, is_granted
+from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.swarm_image import image_name, repository
 from swarmpy.registry.platforms import Platform, host_platform, rank_platform
 from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage
@@ -48,7 +53,7 @@ class StackBuild:
         self, deployed: Mapping[str, ServiceSpec], choice: str | None, *, upload: bool, quiet: bool
     ) -> dict[str, tuple[str, tuple[str, ...]]]:
         """Return the reference of each image and the platforms of the nodes that can run it, by the image's name."""
-        await self._check_cluster()
+        await check_may_upload(self._client, self._stack)
         nodes = await self._client.nodes.list()
         platforms = self._platforms(nodes)
         output = _BuilderOutput(self._session, quiet=quiet)
@@ -72,19 +77,6 @@ class StackBuild:
                 raise SwarmError(error.code, message, retryable=error.retryable, reason=error.reason) from error
             results[image.name] = reference, placement_platforms(platforms[image.name], nodes)
         return results
-
-    async def _check_cluster(self) -> None:
-        """Raise what would refuse the uploads, before the builds take their time."""
-        if (await self._client.cluster.get()).cluster.feature_level < features.SWARM_IMAGES:
-            raise precondition(
-                "--build needs a swarm that can keep images, but a manager runs an older release or an upgrade is not "
-                "finalized: see `swarmpy swarm upgrade`, or push the images to a registry"
-            )
-        if not self._client.has_node:
-            caller = await self._client.users.whoami()
-            if not is_granted(caller.grants, Role.DEPLOYER, self._stack):
-                message = f"you may not deploy stack {self._stack}: ask an admin for the role deployer on it"
-                raise SwarmError(Code.PERMISSION_DENIED, message)
 
     def _platforms(self, nodes: Sequence[Node]) -> dict[str, list[Platform]]:
         """Return the platforms of each image, including those that other builds need it for."""
