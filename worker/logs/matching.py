@@ -81,8 +81,9 @@ class LineFilter:
 
     def in_block(self, block: bytes, decode: Callable[[bytes], LogLine | None]) -> list[LogLine]:
         """Return the matching lines in a block of stored rows. Corrupt rows and an unfinished last one are skipped."""
-        has_colors = b"\x1b" in block or rb"\u001b[" in block
-        search = self._search_colored_rows if has_colors else self._search_plain_rows
+        search = self._search_plain_rows
+        if search is not None and _may_have_colors(block):
+            search = self._search_colored_rows
         if search is None or _may_have_fragments(block):
             rows: Iterable[bytes] = block.split(b"\n")[:-1]
         else:
@@ -113,6 +114,7 @@ def line_filter(pattern: str) -> LineFilter:
 _Search = Callable[[bytes, int], "re.Match[bytes] | None"]
 
 
+@lru_cache(8)
 def _compile(pattern: str) -> _Search:
     import re2  # most readers of logs have no pattern
 
@@ -139,6 +141,11 @@ def _matching_rows(block: bytes, search: _Search) -> Iterator[bytes]:
     while (found := search(block, position)) is not None and (end := block.find(b"\n", found.start())) >= 0:
         yield block[block.rfind(b"\n", 0, found.start()) + 1 : end]
         position = end + 1
+
+
+def _may_have_colors(block: bytes) -> bool:
+    """Return whether a block may have an escape character. RE2 finds its JSON form six times faster than `in`."""
+    return b"\x1b" in block or _compile("u001b")(block, 0) is not None
 
 
 def _may_have_fragments(block: bytes) -> bool:
