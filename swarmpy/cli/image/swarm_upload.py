@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
+import signal
 import tempfile
+import threading
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -111,7 +113,7 @@ async def _open_builder(session: Session, client: Client, name: str, on_output: 
 def temporary_directory() -> Iterator[Path]:
     """Provide a private directory for layers, and turn file errors, such as a full disk, into advice."""
     try:
-        with tempfile.TemporaryDirectory(prefix="swarmpy-upload-") as directory:
+        with _unwind_on_sigterm(), tempfile.TemporaryDirectory(prefix="swarmpy-upload-") as directory:
             yield Path(directory)
     except OSError as error:
         where = error.filename or tempfile.gettempdir()
@@ -119,6 +121,30 @@ def temporary_directory() -> Iterator[Path]:
             f"cannot prepare the image on this machine: {where}: {error.strerror or error}; new layers need space in "
             "the temporary directory, which TMPDIR selects"
         ) from error
+
+
+@contextlib.contextmanager
+def _unwind_on_sigterm() -> Iterator[None]:
+    """Make SIGTERM cancel the block before it ends the process.
+
+    CI systems cancel jobs that way, which must stop the builder and remove the files, build secrets among them.
+    """
+    loop, task, received = asyncio.get_running_loop(), asyncio.current_task(), asyncio.Event()
+    if task is None or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+
+    def cancel() -> None:
+        received.set()
+        task.cancel()
+
+    loop.add_signal_handler(signal.SIGTERM, cancel)
+    try:
+        yield
+    finally:
+        loop.remove_signal_handler(signal.SIGTERM)
+        if received.is_set():
+            signal.raise_signal(signal.SIGTERM)
 
 
 async def pack(builder: Builder, images: Sequence[StoredImage], skip: Collection[str], directory: Path) -> PackedImage:
