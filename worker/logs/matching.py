@@ -28,19 +28,15 @@ _MAX_MEMORY_BYTES: Final = 16 << 20
 _ESCAPE: Final = r"\\u....|\\."
 _COLOR: Final = re.compile(rb"\x1b\[[0-9:;]*[mK]")
 _STORED_COLORS: Final = r"(?:(?:\x1b|\\u001b)\[[0-9:;]*[mK])*"
-_TOKEN: Final = re.compile(
-    r"""
-      (?P<anchor>   [$^] | \\[AzbB] )
-    | (?P<quoted>   \\Q .*? (?:\\E|\Z) )
-    | (?P<operator> \(\?P?<\w+> | \(\?[-imsU]*[:)] | \{ (?:0|[1-9][0-9]*) (?:, (?:0|[1-9][0-9]*)?)? \} | [()|*+?] )
-    | (?P<verbatim> \\[dw] | \\[-!#-/:-@\[\]-`{-~\ ] | [^\\\[."\x00-\x1f\x7f] )
-    | (?P<escapable>
-          \[ \^? \]? (?: \[:\^?\w+:\] | \\. | [^\]\\] )* \]?
-        | \\[pPx]\{[^}]*\}? | \\[pP]. | \\x.. | \\[0-7]{1,3} | \\. | [."\x00-\x1f\x7f]
-      )
-    """,
-    re.VERBOSE | re.DOTALL,
+_TOKEN: Final = (
+    r"(?s)(?P<anchor>[$^]|\\[AzbB])"
+    r"|(?P<quoted>\\Q.*?(?:\\E|\z))"
+    r"|(?P<operator>\(\?P?<\w+>|\(\?[-imsU]*[:)]|\{(?:0|[1-9][0-9]*)(?:,(?:0|[1-9][0-9]*)?)?\}|[()|*+?])"
+    r'|(?P<verbatim>\\[dw]|\\[-!#-/:-@\[\]-`{-~ ]|[^\\\[."\x00-\x1f\x7f])'  # JSON never escapes these
+    r"|(?P<escapable>\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]"  # a character class
+    r'|\\[pPx]\{[^}]*\}|\\[pP].|\\x..|\\[0-7]{1,3}|\\.|[."\x00-\x1f\x7f])'
 )
+"""The parts of a pattern that `relax` looks at, in RE2's syntax."""
 
 
 def relax(pattern: str, gap: str = "") -> str:
@@ -48,6 +44,7 @@ def relax(pattern: str, gap: str = "") -> str:
 
     `gap` is a pattern for what a row may have after any character of its text.
     """
+    import re2  # as in `_compile`
 
     def with_gap(character: str) -> str:
         return f"(?:{character}{gap})" if gap else character
@@ -67,7 +64,8 @@ def relax(pattern: str, gap: str = "") -> str:
                 return with_gap(token[0])
         return token[0]
 
-    return _TOKEN.sub(replace, pattern)
+    relaxed: str = re2.sub(_TOKEN, replace, pattern)
+    return relaxed
 
 
 class LineFilter:

@@ -32,7 +32,8 @@ from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
 from swarmpy.cli.swarm.upgrade import upgrade
-from swarmpy.errors import InvalidSpecError
+from swarmpy.errors import InvalidSpecError, precondition
+from swarmpy.model import features
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.units import parse_lifetime_s
@@ -279,6 +280,8 @@ def update(session: Session, /, **values: Any) -> None:
     async def work(client: Client) -> str:
         cluster = (await client.cluster.get()).cluster
         spec = _apply_settings(cluster.spec, flags)
+        if spec.logs != cluster.spec.logs and cluster.feature_level < features.KEPT_LOGS:  # an old one would drop them
+            raise precondition("a manager of this cluster does not know the log settings: upgrade all managers first")
         await client.cluster.update(cluster, spec)
         for warning in await log_settings_warnings(client, cluster.spec.logs, spec.logs):
             session.warn(f"Warning: {warning}")
