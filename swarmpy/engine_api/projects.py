@@ -39,9 +39,9 @@ PROJECT_ROUTES: Final = (
 _SERVICES_ONLY: Final = ("readiness", "secrets", "configs")
 _CONTAINER_FIELDS: Final = {
     *(row.name for row in fields_of(ContainerSpec) if row.deployer is Deployer.FREE and row.name not in _SERVICES_ONLY),
-    *("hostname", "labels", "ulimits"),
+    *("image", "hostname", "labels", "ulimits"),
 }
-"""The fields that may have any value: those that are free for deployers, and three that are checked only for them."""
+"""The fields that may have any value: those that are free for deployers, and four that are checked only for them."""
 PROJECT_FIELDS: Final[AllowList] = {
     **SPEC_FIELDS,
     ContainerConfig: Fields(
