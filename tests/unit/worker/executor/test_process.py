@@ -157,7 +157,7 @@ async def test_ports_are_released_once_despite_retries(tmp_path: Path) -> None:
 async def test_task_with_unknown_network_does_not_use_the_host_network(tmp_path: Path) -> None:
     """It would be on the node's own."""
     log = SimpleNamespace(fifo=lambda _stream: tmp_path / "fifo")
-    logs = SimpleNamespace(open=lambda *_args, **_more: log)
+    logs = SimpleNamespace(open=lambda *_args, **_more: log, driver_for=lambda task: task.version.task.log_driver)
     executor = executor_of(HostOfChecks(), tmp_path, logs=logs)
     task, networks = assignment(), (NetworkAttachment(target="net"),)
     version = replace(task.version, task=replace(task.version.task, networks=networks))
