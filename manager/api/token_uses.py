@@ -46,7 +46,7 @@ class TokenUseRecorder(access_pb2_grpc.TokenUseWriterServicer):
         """Send the noted uses until cancelled. Those that no leader has confirmed are sent again."""
         while True:
             await self._clock.sleep(FLUSH_INTERVAL_S)
-            if self._pending and cluster_level(self._store.view()) >= TOKEN_USES.level:
+            if cluster_level(self._store.view()) >= TOKEN_USES.level and self._pending:
                 try:
                     await self._flush()
                 except SwarmError as error:

@@ -17,6 +17,7 @@ from swarmpy.client import Client
 from swarmpy.clock import SystemClock
 from swarmpy.manager import gc_tuning
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
+from swarmpy.manager.api import token_uses
 from swarmpy.manager.leadership import control_loops
 from swarmpy.manager.manager import serve
 from swarmpy.manager.settings import ManagerSettings
@@ -76,6 +77,7 @@ async def manager(state_dir):
 async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, monkeypatch):
     monkeypatch.setattr(gc_tuning, "freeze_objects", lambda: None)
     monkeypatch.setattr(cluster_stats, "MIN_PERIOD_S", 0.1)
+    monkeypatch.setattr(token_uses, "FLUSH_INTERVAL_S", 0.1)
     monkeypatch.setattr(control_loops, "FIRST_RESTART_DELAY_S", 0.05)
     monkeypatch.setattr(control_loops, "MAX_RESTART_DELAY_S", 0.1)
     monkeypatch.setattr(control_loops, "RECOVERY_S", 1.0)
