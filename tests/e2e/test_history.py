@@ -95,7 +95,7 @@ async def test_a_hook_runs_once_per_version_even_if_the_leader_is_killed(cluster
     first = await running_tasks(node, "app")
 
     failed = await node.cli("service", "update", "--env-add", "TAG=bad", "app", check=False)
-    assert (failed.status, "migrating to bad" in failed.out + failed.err) == (1, True)
+    assert (failed.status, "migrating to <hidden>" in failed.out + failed.err) == (1, True)  # an environment value
     assert "migrating to bad" in (await node.cli("service", "logs", "app.before-update")).out
     assert "app.before-update.1" in (await node.cli("node", "ps", *(one.name for one in cluster.managers))).out
     assert "before-update" not in (await node.cli("service", "ls")).out

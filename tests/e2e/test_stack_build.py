@@ -142,13 +142,14 @@ async def test_buildah_builds_a_stack(swarm, project, tmp_path):
 
 
 @pytest.mark.needs("dockerd", "docker-buildx")
-async def test_docker_builds_a_stack(swarm, project, tmp_path):
+async def test_docker_builds_a_stack(swarm, project, tmp_path, tmp_path_factory):
     # Docker 20.10 has no additional contexts.
     (project / "compose.yaml").write_text(COMPOSE.replace("additional_contexts", "x-unused"))
     (project / "app/Dockerfile").write_text(DOCKERFILE.replace("--from=assets ", ""))
     shutil.copy(project / "assets/logo", project / "app")
     (tmp_path / "docker").symlink_to(DOCKER)
-    daemon = DockerDaemon(tmp_path / "dockerd", NodeLocation("127.0.0.1"))  # it pushes to the client's loopback address
+    state = tmp_path_factory.mktemp("d") / "d"  # short, because it has sockets
+    daemon = DockerDaemon(state, NodeLocation("127.0.0.1"))  # it pushes to the client's loopback address
     environ = {
         "DOCKER_HOST": f"unix://{daemon.socket}",
         "DOCKER_CONFIG": str(config_directory()),
