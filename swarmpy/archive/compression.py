@@ -11,10 +11,11 @@ from typing import Final, Protocol
 from swarmpy.errors import invalid
 
 CHUNK_BYTES: Final = 1 << 20
+GZIP_MAGIC: Final = b"\x1f\x8b"
+ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 """Maximum output per decompression call, so that highly compressed input cannot exhaust memory."""
 _GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 _MAX_MAGIC_BYTES: Final = 6
-_ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 
 
 class _Decompressor(Protocol):
@@ -48,7 +49,7 @@ class _GzipDecompressor:
 
 
 _FORMATS: Final[tuple[tuple[bytes, Callable[[], _Decompressor]], ...]] = (
-    (b"\x1f\x8b", _GzipDecompressor),
+    (GZIP_MAGIC, _GzipDecompressor),
     (b"BZh", bz2.BZ2Decompressor),
     (b"\xfd7zXZ\x00", lzma.LZMADecompressor),
 )
@@ -70,7 +71,7 @@ async def decompress_stream(
         head += chunk
         if len(head) >= _MAX_MAGIC_BYTES:
             break
-    if head.startswith(_ZSTD_MAGIC):
+    if head.startswith(ZSTD_MAGIC):
         raise invalid(f"{source_name} is compressed with zstd: decompress it with `zstd -d`, or use gzip, bzip2 or xz")
     detected = next(((magic, factory) for magic, factory in _FORMATS if head.startswith(magic)), None)
     if detected is None:

@@ -16,13 +16,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final, cast
 
+from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob
 from swarmpy.registry.manifests import OCI_LAYER_GZIP
 
 _CHUNK_BYTES: Final = 1 << 20
-_GZIP_MAGIC: Final = b"\x1f\x8b"
-_ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _GZIP_LEVEL: Final = 4
 """About twice as fast as gzip's default, for files that are a few percent larger."""
 _TIME_HEADERS: Final = ("mtime", "atime", "ctime", "LIBARCHIVE.creationtime")
@@ -42,11 +41,11 @@ def pack_layer(source: IO[bytes], directory: Path) -> PackedLayer:
     Raises:
         SwarmError: CORRUPT, NOT_SUPPORTED.
     """
-    head = source.read(len(_ZSTD_MAGIC))
-    if head == _ZSTD_MAGIC:
+    head = source.read(len(ZSTD_MAGIC))
+    if head == ZSTD_MAGIC:
         raise SwarmError(Code.NOT_SUPPORTED, "the image has a layer that is compressed with zstd: export it with gzip")
     with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file:
-        is_compressed = head.startswith(_GZIP_MAGIC)
+        is_compressed = head.startswith(GZIP_MAGIC)
         with file if is_compressed else gzip.GzipFile("", "wb", _GZIP_LEVEL, file, mtime=0) as out:
             out.write(head)
             shutil.copyfileobj(source, out, _CHUNK_BYTES)
@@ -56,7 +55,7 @@ def pack_layer(source: IO[bytes], directory: Path) -> PackedLayer:
 def describe_layer(path: Path) -> PackedLayer:
     """Compute the digests of a gzipped layer, or compress it first if it is not. Raises as `pack_layer` does."""
     with path.open("rb") as file:
-        is_compressed = file.read(len(_GZIP_MAGIC)) == _GZIP_MAGIC
+        is_compressed = file.read(len(GZIP_MAGIC)) == GZIP_MAGIC
         file.seek(0)
         if not is_compressed:
             return pack_layer(file, path.parent)

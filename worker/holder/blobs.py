@@ -19,7 +19,7 @@ from swarmpy.clock import Clock
 from swarmpy.digest import hex_digest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob
-from swarmpy.registry.manifests import Descriptor
+from swarmpy.registry.manifests import Descriptor, digest_of
 from swarmpy.units import human_bytes
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.content import ContentWriter
@@ -63,7 +63,7 @@ class HeldBlobs:
     async def put(self, stack: str, document: bytes) -> None:
         """Store a manifest or config."""
         client = await self._open(stack)
-        await client.leases.add(client.lease, content_resource(f"sha256:{hashlib.sha256(document).hexdigest()}"))
+        await client.leases.add(client.lease, content_resource(digest_of(document)))
         await client.content.put(document)
 
     async def fetch(self, stack: str, source: PullSource, blob: ImageBlob) -> None:
@@ -130,7 +130,7 @@ class HeldBlobs:
                 await self._client.leases.delete(lease, sync=True)
                 continue
             for resource in await self._client.leases.resources(lease):
-                if _digest_of(resource) not in kept[stack]:
+                if _blob_digest(resource) not in kept[stack]:
                     await self._client.leases.remove(lease, resource)
                     has_released = True
         if has_released:
@@ -190,7 +190,7 @@ def _upload_ref(stack: str, blob: ImageBlob) -> str:
     return f"{_lease_id(stack)}-{blob.digest}"
 
 
-def _digest_of(resource: LeaseResource) -> str:
+def _blob_digest(resource: LeaseResource) -> str:
     """Return the digest of a blob, or of the one that a write is for, whose ref ends with it."""
     return resource.id.rpartition("-")[2] if resource.type == _INGEST else resource.id
 

@@ -14,6 +14,7 @@ from typing import IO, Final
 
 import msgspec
 
+from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
 from swarmpy.archive.tar import UntrustedTar
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.parsing import lenient_json
@@ -34,7 +35,7 @@ MAX_HEADERS_BYTES: Final = 32 << 20
 MAX_LINKS: Final = 8
 CHUNK_BYTES: Final = 1 << 20
 NAME_ANNOTATIONS: Final = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
-COMPRESSION_MAGIC: Final = ((b"\x1f\x8b", "+gzip"), (b"\x28\xb5\x2f\xfd", "+zstd"))
+COMPRESSION_MAGIC: Final = ((GZIP_MAGIC, "+gzip"), (ZSTD_MAGIC, "+zstd"))
 
 
 @dataclass(frozen=True, slots=True)
