@@ -93,6 +93,10 @@ def _is_busybox_static() -> bool:
     return not _succeeds("sh", "-c", "ldd /bin/busybox")
 
 
+def _has_wireguard_module() -> bool:
+    return _succeeds("unshare", "--net", "ip", "link", "add", "probe", "type", "wireguard")
+
+
 def _has_history() -> bool:
     first_release = "a12943c"
     return _succeeds("git", "cat-file", "-e", f"{first_release}^{{commit}}")
@@ -127,6 +131,7 @@ NEEDS: Final = {
     ),
     "haproxy": _apt("haproxy", "haproxy"),
     "ip": _apt("iproute2", "ip", "bridge", "ss", "tc"),
+    "iperf3": _apt("iperf3", "iperf3"),
     "jq": _apt("jq", "jq"),
     "iptables": _apt("iptables", *_IPTABLES),
     "minio": Need(Source.CONDA, "minio-server", ("minio",)),
@@ -143,7 +148,10 @@ NEEDS: Final = {
     "runc": _apt("runc", "runc"),
     "sshd": _apt("openssh-server", "sshd", "ssh", "ssh-keygen"),
     "sysctl": _apt("procps", "sysctl"),
+    "tcpdump": _apt("tcpdump", "tcpdump"),
     "tini": _apt("tini", "tini", "tini-static"),
+    "wg": _apt("wireguard-tools", "wg"),
+    "wireguard-go": Need(Source.APT, "wireguard-go", ("wireguard-go",), includes=("wg", "tun")),
     "xterm.js": Need(Source.BUILD, "npm on PATH", probe=XTERM_FILE.exists),
     "zstd": _apt("zstd", "zstd"),
     # Kernel features
@@ -153,8 +161,11 @@ NEEDS: Final = {
     "loop": _kernel("loop devices", Path("/dev/loop-control").exists, "root"),
     "netns": _kernel("network namespaces", can_make_namespaces, "root", "ip"),
     "nftables": _kernel("nf_tables", lambda: _succeeds("unshare", "--net", "nft", "list", "ruleset"), "netns", "nft"),
+    "tun": _kernel("TUN devices", Path("/dev/net/tun").exists, "root"),
+    "wireguard": _kernel("WireGuard", _has_wireguard_module, "netns", "wg"),
     # Groups
     "containers": _group("netns", "containerd", "runc", "busybox"),
+    "mesh": _group("nftables", "wireguard-go"),
 }
 
 
