@@ -5,6 +5,7 @@ from typing import Final
 from swarmpy.model.access_spec import DEFAULT_ACCESS, AccessSpec
 from swarmpy.model.base import Model
 from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS, LogSettings
+from swarmpy.model.mesh import MeshSpec, MeshStatus
 from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec
 
@@ -51,6 +52,8 @@ class ClusterSpec(Model, frozen=True):
     Networks without a subnet get one of `default_addr_mask` bits from `default_addr_pools` (empty:
     `DEFAULT_ADDR_POOL`). Overlay traffic uses the UDP port `data_path_port` (0: the default). These three are fixed
     when the cluster is created.
+
+    With `mesh`, task traffic between nodes goes through WireGuard. An update without it leaves the mesh as it is.
     """
 
     name: str = "default"
@@ -69,6 +72,7 @@ class ClusterSpec(Model, frozen=True):
     edge: EdgeSpec = DEFAULT_EDGE
     access: AccessSpec = DEFAULT_ACCESS
     logs: LogSettings = DEFAULT_LOG_SETTINGS
+    mesh: MeshSpec | None = None
 
 
 class Cluster(Model, frozen=True):
@@ -82,7 +86,7 @@ class Cluster(Model, frozen=True):
 
     The API writes all fields, with these exceptions. The leader's `members` loop and the join handler write
     `feature_level` and `next_raft_id`, its `network keys` loop writes `network_keys`, and its `rotations` loop
-    completes rotations of the root CA and the unlock key.
+    completes rotations of the root CA and the unlock key. `MeshStatus` names its own writers.
     """
 
     id: str
@@ -98,3 +102,4 @@ class Cluster(Model, frozen=True):
     network_keys: KeyRing = ()
     unlock_key: str = ""
     former_unlock_keys: tuple[str, ...] = ()
+    mesh_status: MeshStatus = MeshStatus()

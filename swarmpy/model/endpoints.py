@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.model.base import Model
+from swarmpy.model.mesh import MeshConfig, MeshPeer
 from swarmpy.model.network import NetworkAddress, NetworkRow
 
 WAKE_TIMEOUT_S: Final = 60
@@ -236,12 +237,14 @@ class NodeAddress(Model, frozen=True):
     """A node's data address, which is also the source of its connections to tasks on other nodes.
 
     If the node is down or its `boot_id` changes, its tasks may have vanished without closing their connections.
+    `mesh` is set if the node has been admitted to the mesh.
     """
 
     node_id: str
     address: str
     is_down: bool = False
     boot_id: str = ""
+    mesh: MeshPeer | None = None
 
 
 class EndpointsUpdate(Model, frozen=True):
@@ -254,6 +257,8 @@ class EndpointsUpdate(Model, frozen=True):
 
     `starting_backends` and `canary_backends` are sent separately from `backends` so that data planes of earlier
     releases, which would treat them as ordinary ones, ignore them.
+
+    In a swarm with a mesh, `mesh` is set in complete updates and whenever it changes.
     """
 
     revision: int
@@ -272,6 +277,7 @@ class EndpointsUpdate(Model, frozen=True):
     canary_backends: tuple[Backend, ...] = ()
     host_ports: tuple[TaskHostPorts, ...] = ()
     removed_host_ports: tuple[str, ...] = ()
+    mesh: MeshConfig | None = None
 
     @property
     def all_backends(self) -> tuple[Backend, ...]:

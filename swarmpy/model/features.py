@@ -169,6 +169,9 @@ ALERT_MUTES: Final = 8
 TOKEN_USES: Final = 8
 """Minimum feature level for recording when a token was last used."""
 
+MESH: Final = 8
+"""Minimum feature level for the WireGuard mesh, and for recording what nodes report about it."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

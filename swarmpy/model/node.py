@@ -7,6 +7,7 @@ import msgspec
 
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import Transport
+from swarmpy.model.mesh import MeshReport, NodeMesh
 from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.spec import NO_RESOURCES, Resources
 from swarmpy.model.states import Availability, NodeRole, NodeState
@@ -43,6 +44,7 @@ class Capability(enum.StrEnum):
     UPGRADE: the node runs from a release archive, so managers can upgrade it. It may still decline.
     REBOOT: managers may reboot the node.
     SWARM_IMAGES: fetching images from other nodes. Earlier releases would look for a registry.
+    MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
     PROCESS = "process"
@@ -66,6 +68,7 @@ class Capability(enum.StrEnum):
     UPGRADE = "upgrade"
     REBOOT = "reboot"
     SWARM_IMAGES = "swarm-images"
+    MESH = "mesh"
 
 
 class Platform(Model, frozen=True):
@@ -102,6 +105,7 @@ class NodeDescription(Model, frozen=True):
     subnets: tuple[str, ...] = ()
     firewall_problems: tuple[str, ...] = ()
     image_port: int = 0
+    mesh: MeshReport | None = None
 
 
 class DrainImpact(Model, frozen=True):
@@ -158,6 +162,9 @@ class Node(Model, frozen=True):
     The API writes `spec`. The dispatcher writes `description`, `state`, `message`, the addresses, `boot_id`,
     `unserved_ports` and `security`. `user_port_problem` is the reason why a manager does not serve the user port.
     `reboot` is set from the request for a reboot until its end.
+
+    In a swarm with a mesh, the leader's `mesh` loop writes `mesh`, and the dispatcher writes `observed_addr`, the
+    source address of the node's session.
     """
 
     id: str
@@ -177,6 +184,8 @@ class Node(Model, frozen=True):
     security: NodeSecurity | None = None
     user_port_problem: str = ""
     reboot: NodeReboot | None = None
+    mesh: NodeMesh | None = None
+    observed_addr: str = ""
 
     @property
     def role(self) -> NodeRole:
@@ -187,6 +196,11 @@ class Node(Model, frozen=True):
     def name(self) -> str:
         """The display name: the name in the spec, or else the host name."""
         return self.spec.name or self.description.hostname
+
+    @property
+    def is_on_mesh(self) -> bool:
+        """Whether the node uses its mesh address as its data address, and other nodes accept its key."""
+        return self.mesh is not None and bool(self.mesh.public_key) and self.data_addr == self.mesh.address
 
     @property
     def is_restarting(self) -> bool:

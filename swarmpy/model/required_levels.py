@@ -77,6 +77,8 @@ def required_levels(spec: Spec) -> Iterator[Requirement]:
                 yield "settings for remote users", features.USERS
             if spec.logs != DEFAULT_LOG_SETTINGS:
                 yield "settings for logs", features.KEPT_LOGS
+            if spec.mesh is not None:
+                yield "a mesh", features.MESH
         case ContainerAttachment():
             yield "standalone containers on cluster networks", features.ATTACHMENTS
             if any(network.address for network in spec.networks):

@@ -3279,6 +3279,7 @@ class NodeDescription(_message.Message):
     SUBNETS_FIELD_NUMBER: _builtins.int
     FIREWALL_PROBLEMS_FIELD_NUMBER: _builtins.int
     IMAGE_PORT_FIELD_NUMBER: _builtins.int
+    MESH_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     engine_version: _builtins.str
     container_runtime: _builtins.str
@@ -3302,6 +3303,8 @@ class NodeDescription(_message.Message):
     def firewall_problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """firewalls that block task traffic, each with its fix"""
 
+    @_builtins.property
+    def mesh(self) -> Global___MeshReport: ...
     def __init__(
         self,
         *,
@@ -3316,14 +3319,135 @@ class NodeDescription(_message.Message):
         subnets: _abc.Iterable[_builtins.str] | None = ...,
         firewall_problems: _abc.Iterable[_builtins.str] | None = ...,
         image_port: _builtins.int = ...,
+        mesh: Global___MeshReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["platform", b"platform", "resources", b"resources"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mesh", b"mesh", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "image_port", b"image_port", "platform", b"platform", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "image_port", b"image_port", "mesh", b"mesh", "platform", b"platform", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeDescription: _TypeAlias = NodeDescription  # noqa: Y015
+
+@_typing.final
+class MeshSpec(_message.Message):
+    """The mesh messages are described in swarmpy.model.mesh."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_RANGE_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    address_range: _builtins.str
+    """CIDR; empty in a request: choose one"""
+    port: _builtins.int
+    def __init__(
+        self,
+        *,
+        address_range: _builtins.str = ...,
+        port: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_port", b"_port", "port", b"port"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_port", b"_port", "address_range", b"address_range", "port", b"port"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__port: _TypeAlias = _typing.Literal["port"]  # noqa: Y015
+    _WhichOneofArgType__port: _TypeAlias = _typing.Literal["_port", b"_port"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__port) -> _WhichOneofReturnType__port | None: ...
+
+Global___MeshSpec: _TypeAlias = MeshSpec  # noqa: Y015
+
+@_typing.final
+class MeshStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PHASE_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    LAST_ADDRESS_FIELD_NUMBER: _builtins.int
+    phase: _builtins.str
+    """empty: active"""
+    last_address: _builtins.str
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        phase: _builtins.str = ...,
+        problems: _abc.Iterable[_builtins.str] | None = ...,
+        last_address: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_address", b"last_address", "phase", b"phase", "problems", b"problems"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeshStatus: _TypeAlias = MeshStatus  # noqa: Y015
+
+@_typing.final
+class MeshReport(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    ENDPOINTS_FIELD_NUMBER: _builtins.int
+    UNDERLAY_MTU_FIELD_NUMBER: _builtins.int
+    DRIVER_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    public_key: _builtins.str
+    underlay_mtu: _builtins.int
+    driver: _builtins.str
+    address: _builtins.str
+    problem: _builtins.str
+    @_builtins.property
+    def endpoints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        public_key: _builtins.str = ...,
+        endpoints: _abc.Iterable[_builtins.str] | None = ...,
+        underlay_mtu: _builtins.int = ...,
+        driver: _builtins.str = ...,
+        address: _builtins.str = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "driver", b"driver", "endpoints", b"endpoints", "problem", b"problem", "public_key", b"public_key", "underlay_mtu", b"underlay_mtu"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeshReport: _TypeAlias = MeshReport  # noqa: Y015
+
+@_typing.final
+class NodeMesh(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    IS_ACTIVE_FIELD_NUMBER: _builtins.int
+    FORMER_ADDRESS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    public_key: _builtins.str
+    is_active: _builtins.bool
+    former_address: _builtins.str
+    problem: _builtins.str
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        public_key: _builtins.str = ...,
+        is_active: _builtins.bool = ...,
+        former_address: _builtins.str = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "former_address", b"former_address", "is_active", b"is_active", "problem", b"problem", "public_key", b"public_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeMesh: _TypeAlias = NodeMesh  # noqa: Y015
 
 @_typing.final
 class ManagerStatus(_message.Message):
@@ -3412,6 +3536,8 @@ class Node(_message.Message):
     SECURITY_FIELD_NUMBER: _builtins.int
     USER_PORT_PROBLEM_FIELD_NUMBER: _builtins.int
     REBOOT_FIELD_NUMBER: _builtins.int
+    MESH_FIELD_NUMBER: _builtins.int
+    OBSERVED_ADDR_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -3424,6 +3550,8 @@ class Node(_message.Message):
     spec_revision: _builtins.int
     user_port_problem: _builtins.str
     """why this manager does not serve the user port"""
+    observed_addr: _builtins.str
+    """the source address of the node's session, in a swarm with a mesh"""
     @_builtins.property
     def spec(self) -> Global___NodeSpec: ...
     @_builtins.property
@@ -3438,6 +3566,8 @@ class Node(_message.Message):
     def reboot(self) -> Global___NodeReboot:
         """absent unless a reboot was requested and has not ended"""
 
+    @_builtins.property
+    def mesh(self) -> Global___NodeMesh: ...
     def __init__(
         self,
         *,
@@ -3458,10 +3588,12 @@ class Node(_message.Message):
         security: Global___NodeSecurity | None = ...,
         user_port_problem: _builtins.str = ...,
         reboot: Global___NodeReboot | None = ...,
+        mesh: Global___NodeMesh | None = ...,
+        observed_addr: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "manager", b"manager", "reboot", b"reboot", "security", b"security", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "manager", b"manager", "mesh", b"mesh", "reboot", b"reboot", "security", b"security", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "id", b"id", "manager", b"manager", "message", b"message", "reboot", b"reboot", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "id", b"id", "manager", b"manager", "mesh", b"mesh", "message", b"message", "observed_addr", b"observed_addr", "reboot", b"reboot", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3769,6 +3901,7 @@ class ClusterSpec(_message.Message):
     EDGE_FIELD_NUMBER: _builtins.int
     ACCESS_FIELD_NUMBER: _builtins.int
     LOGS_FIELD_NUMBER: _builtins.int
+    MESH_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     heartbeat_period_s: _builtins.float
     task_history_limit: _builtins.int
@@ -3790,6 +3923,10 @@ class ClusterSpec(_message.Message):
     def access(self) -> Global___AccessSpec: ...
     @_builtins.property
     def logs(self) -> Global___LogSettings: ...
+    @_builtins.property
+    def mesh(self) -> Global___MeshSpec:
+        """absent in an update: unchanged"""
+
     def __init__(
         self,
         *,
@@ -3809,10 +3946,11 @@ class ClusterSpec(_message.Message):
         edge: Global___EdgeSpec | None = ...,
         access: Global___AccessSpec | None = ...,
         logs: Global___LogSettings | None = ...,
+        mesh: Global___MeshSpec | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "default_addr_mask", b"default_addr_mask", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "logs", b"logs", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "default_addr_mask", b"default_addr_mask", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "logs", b"logs", "mesh", b"mesh", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "logs", b"logs", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "logs", b"logs", "mesh", b"mesh", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__default_addr_mask: _TypeAlias = _typing.Literal["default_addr_mask"]  # noqa: Y015
     _WhichOneofArgType__default_addr_mask: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask"]  # noqa: Y015
@@ -3914,6 +4052,7 @@ class Cluster(_message.Message):
     NETWORK_KEYS_FIELD_NUMBER: _builtins.int
     UNLOCK_KEY_FIELD_NUMBER: _builtins.int
     FORMER_UNLOCK_KEYS_FIELD_NUMBER: _builtins.int
+    MESH_STATUS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -3936,6 +4075,8 @@ class Cluster(_message.Message):
 
     @_builtins.property
     def former_unlock_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def mesh_status(self) -> Global___MeshStatus: ...
     def __init__(
         self,
         *,
@@ -3952,10 +4093,11 @@ class Cluster(_message.Message):
         network_keys: _abc.Iterable[Global___NetworkKey] | None = ...,
         unlock_key: _builtins.str = ...,
         former_unlock_keys: _abc.Iterable[_builtins.str] | None = ...,
+        mesh_status: Global___MeshStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "feature_level", b"feature_level", "join_tokens", b"join_tokens", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "feature_level", b"feature_level", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "join_tokens", b"join_tokens", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__feature_level: _TypeAlias = _typing.Literal["feature_level"]  # noqa: Y015
     _WhichOneofArgType__feature_level: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level"]  # noqa: Y015

@@ -14,6 +14,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.validate.checks import check_at_least, check_labels
+from swarmpy.model.validate.mesh import check_mesh
 from swarmpy.model.validate.names import check_node_name
 from swarmpy.model.validate.network import MAX_PREFIX_LENGTH, MIN_PREFIX_LENGTH, check_subnet
 from swarmpy.model.validate.routes import check_edge
@@ -72,6 +73,7 @@ def _check_spec(spec: ClusterSpec) -> Iterator[Problem]:
     yield from check_sizes(spec.edge) or check_edge(spec.edge)
     yield from check_user_port(spec)
     yield from _check_logs(spec.logs)
+    yield from check_mesh(spec)
 
 
 def _check_logs(logs: LogSettings) -> Iterator[Problem]:

@@ -1,0 +1,130 @@
+"""The WireGuard mesh: its settings, what a node reports and is assigned, and what nodes are sent.
+
+`manager/mesh/plan.py` explains the order of events.
+"""
+
+import enum
+from typing import Final
+
+from swarmpy.model.base import Model
+
+DEFAULT_MESH_PORT: Final = 4788
+"""Outside the ephemeral, task and published ranges, and not the 51820 of users' own tunnels."""
+WIREGUARD_OVERHEAD_BYTES: Final = 80
+"""The headers that WireGuard adds to a packet over IPv6. Over IPv4 they take 20 bytes less."""
+MIN_UNDERLAY_MTU: Final = 1280
+MAX_UNDERLAY_MTU: Final = 1500
+"""Jumbo frames are not used: a link's MTU says nothing about the path to another site."""
+MAX_ENDPOINTS: Final = 8
+"""How many endpoint candidates a node may report."""
+
+
+class MeshSpec(Model, frozen=True):
+    """The mesh's settings, which are fixed once the conversion to it has switched a node.
+
+    `address_range` (CIDR) holds the nodes' mesh addresses. In a request it may be empty, which selects a free range.
+    `port` is WireGuard's UDP port on every node.
+    """
+
+    address_range: str = ""
+    port: int = DEFAULT_MESH_PORT
+
+
+class MeshPhase(enum.StrEnum):
+    """How far a swarm has moved to its mesh. One that is created with a mesh starts as ACTIVE.
+
+    PREPARING: nodes bring up their devices, and all pairs are tested. No task uses the mesh yet.
+    SWITCHING: one node at a time takes its mesh address as its data address.
+    ACTIVE: only nodes on the mesh get tasks and endpoints.
+    """
+
+    PREPARING = "preparing"
+    SWITCHING = "switching"
+    ACTIVE = "active"
+
+
+class MeshStatus(Model, frozen=True):
+    """The state of a cluster's mesh. The API starts a conversion, and the leader's `mesh` loop writes the rest.
+
+    Attributes:
+        problems: what keeps the conversion in PREPARING, each with its fix.
+        last_address: the address that was assigned last. The next node gets a later one.
+    """
+
+    phase: MeshPhase = MeshPhase.ACTIVE
+    problems: tuple[str, ...] = ()
+    last_address: str = ""
+
+
+class MeshDriver(enum.StrEnum):
+    NONE = ""
+    KERNEL = "kernel"
+    USERSPACE = "wireguard-go"
+
+
+class MeshReport(Model, frozen=True):
+    """The mesh's part of a node's description.
+
+    Attributes:
+        public_key: in base64, as `wg` prints it; empty until the node has learned that its swarm has a mesh.
+        endpoints: the IPv4 and IPv6 addresses at which other nodes may reach this one, best first.
+        underlay_mtu: the smallest MTU of the links that have those addresses.
+        address: the mesh address with which the device, its guards and its peers are set up; empty until then.
+        problem: why the node cannot take part, with the fix.
+    """
+
+    public_key: str = ""
+    endpoints: tuple[str, ...] = ()
+    underlay_mtu: int = 0
+    driver: MeshDriver = MeshDriver.NONE
+    address: str = ""
+    problem: str = ""
+
+
+class NodeMesh(Model, frozen=True):
+    """A node's place in the mesh, written by the leader's `mesh` loop.
+
+    Attributes:
+        address: the node's mesh address, which never changes; empty if it has not been admitted yet.
+        public_key: the key that other nodes accept for that address; empty while the node is refused.
+        is_active: the node must use `address` as its data address.
+        former_address: its data address outside the mesh, while the swarm is being converted.
+        problem: why the managers refuse the node, with the fix.
+    """
+
+    address: str = ""
+    public_key: str = ""
+    is_active: bool = False
+    former_address: str = ""
+    problem: str = ""
+
+
+class MeshPeer(Model, frozen=True):
+    """An admitted node, as all nodes are told. The fields are those of its `NodeMesh` and `MeshReport`.
+
+    `observed_endpoint` is the source address of its connection to the leader, if that is not among `endpoints`. The
+    node is then behind NAT, as seen from there.
+    """
+
+    address: str
+    public_key: str
+    endpoints: tuple[str, ...] = ()
+    observed_endpoint: str = ""
+    is_active: bool = False
+    former_address: str = ""
+
+
+class MeshConfig(Model, frozen=True):
+    """The mesh's settings, as all nodes are told.
+
+    Attributes:
+        mtu: the MTU of every node's device.
+        is_converting: some nodes still use their former data addresses.
+        refused: by node id, why the managers refuse a node.
+    """
+
+    address_range: str
+    port: int
+    mtu: int
+    is_converting: bool = False
+    refused: dict[str, str] = {}
