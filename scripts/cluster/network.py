@@ -14,6 +14,7 @@ from scripts.cluster import sandbox
 from scripts.cluster.node import NodeLocation
 
 _CLAIM_PORT: Final = 40001
+_HUB: Final = "hub"
 # No interface has this MAC address, so frames sent to it are silently dropped.
 _BLACKHOLE_MAC: Final = "02:00:00:00:00:00"
 
@@ -70,6 +71,38 @@ class Localhost:
         """Do nothing; there is nothing to release."""
 
 
+class NamespaceGroup:
+    """The network namespaces of one test network, by names that need to be unique only within it."""
+
+    def __init__(self) -> None:
+        self._prefix = f"{sandbox.namespace_prefix()}-{uuid.uuid4().hex[:8]}"
+        self._created: list[str] = []
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._created
+
+    def path(self, name: str) -> Path:
+        return Path("/run/netns", f"{self._prefix}-{name}")
+
+    def create(self, name: str) -> None:
+        subprocess.run(["ip", "netns", "add", self.path(name).name], check=True)
+        self._created.append(name)
+        self.ip(name, "link set lo up")
+
+    def delete(self, name: str) -> None:
+        self._created.remove(name)
+        subprocess.run(["ip", "netns", "delete", self.path(name).name], check=True)
+
+    def ip(self, name: str, *commands: str) -> None:
+        """Run ip(8) commands in a namespace. Raises `CalledProcessError`; the reason goes to standard error."""
+        batch = "".join(f"{command}\n" for command in commands)
+        subprocess.run(["ip", "-n", self.path(name).name, "-batch", "-"], input=batch, text=True, check=True)
+
+    def close(self) -> None:
+        while self._created:
+            self.delete(self._created[-1])
+
+
 class Namespaces:
     """A network namespace per node, connected by a bridge in another namespace. Needs root and iproute2.
 
@@ -78,14 +111,12 @@ class Namespaces:
     """
 
     def __init__(self) -> None:
-        self._name = f"{sandbox.namespace_prefix()}-{uuid.uuid4().hex[:8]}"
-        self._hub = f"{self._name}-hub"
-        self._created: list[str] = []
+        self._spaces = NamespaceGroup()
         self._numbers: set[int] = set()
         self._cut: set[tuple[int, int]] = set()
         try:
-            self._create_namespace(self._hub)
-            _ip(self._hub, "link add bridge type bridge", "link set bridge up")
+            self._spaces.create(_HUB)
+            self._spaces.ip(_HUB, "link add bridge type bridge", "link set bridge up")
         except BaseException:
             self.close()
             raise
@@ -95,7 +126,7 @@ class Namespaces:
         if number not in self._numbers:
             self._connect(number)
             self._numbers.add(number)
-        return NodeLocation(self.address(number), Path("/run/netns", self._namespace(number)))
+        return NodeLocation(self.address(number), self._spaces.path(str(number)))
 
     def address(self, number: int) -> str:
         return f"10.83.0.{number}"
@@ -128,61 +159,45 @@ class Namespaces:
 
     def unplug(self, number: int) -> None:
         """Drop all of a node's traffic at the switch. Its own link stays up."""
-        _ip(self._hub, f"link set node{number} nomaster")
+        self._spaces.ip(_HUB, f"link set node{number} nomaster")
 
     def plug_in(self, number: int) -> None:
-        _ip(self._hub, f"link set node{number} master bridge")
+        self._spaces.ip(_HUB, f"link set node{number} master bridge")
 
     def reset(self, number: int) -> None:
         """Give a stopped node a new, connected namespace, as a reboot does."""
-        _ip(self._hub, f"link delete node{number}")
-        subprocess.run(["ip", "netns", "delete", self._namespace(number)], check=True)
-        self._created.remove(self._namespace(number))
+        self._spaces.ip(_HUB, f"link delete node{number}")
+        self._spaces.delete(str(number))
         self._connect(number)
 
     def close(self) -> None:
         """Delete the namespaces and their interfaces."""
-        while self._created:
-            subprocess.run(["ip", "netns", "delete", self._created.pop()], check=True)
-
-    def _create_namespace(self, namespace: str) -> None:
-        subprocess.run(["ip", "netns", "add", namespace], check=True)
-        self._created.append(namespace)
-        _ip(namespace, "link set lo up")
+        self._spaces.close()
 
     def _connect(self, number: int) -> None:
-        namespace = self._namespace(number)
-        self._create_namespace(namespace)
+        self._spaces.create(str(number))
+        namespace = self._spaces.path(str(number)).name
         port = f"node{number}"
-        _ip(
-            self._hub,
+        self._spaces.ip(
+            _HUB,
             # A fixed MAC address, so that the peers' ARP entries stay valid after `reset`.
             f"link add {port} type veth peer name eth0 address 02:83:00:00:00:{number:02x} netns {namespace}",
             f"link set {port} master bridge up",
         )
-        _ip(namespace, f"address add {self.address(number)}/24 dev eth0", "link set eth0 up")
+        self._spaces.ip(str(number), f"address add {self.address(number)}/24 dev eth0", "link set eth0 up")
 
     def _apply(self, pair: tuple[int, int]) -> None:
         for sender, receiver in (pair, pair[::-1]):
             neighbour = f"{self.address(receiver)} dev eth0"
             if (sender, receiver) in self._cut:
-                _ip(self._namespace(sender), f"neighbour replace {neighbour} lladdr {_BLACKHOLE_MAC} nud permanent")
+                self._spaces.ip(str(sender), f"neighbour replace {neighbour} lladdr {_BLACKHOLE_MAC} nud permanent")
             else:
                 # Create the entry first, because deleting a missing entry is an error.
-                _ip(
-                    self._namespace(sender),
+                self._spaces.ip(
+                    str(sender),
                     f"neighbour replace {neighbour} lladdr {_BLACKHOLE_MAC} nud permanent",
                     f"neighbour delete {neighbour}",
                 )
-
-    def _namespace(self, number: int) -> str:
-        return f"{self._name}-{number}"
-
-
-def _ip(namespace: str, *commands: str) -> None:
-    """Run ip(8) commands in a namespace. Raises `CalledProcessError` on failure; the reason goes to standard error."""
-    batch = "".join(f"{command}\n" for command in commands)
-    subprocess.run(["ip", "-n", namespace, "-batch", "-"], input=batch, text=True, check=True)
 
 
 def can_make_namespaces() -> bool:
