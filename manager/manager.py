@@ -77,6 +77,7 @@ from swarmpy.manager.membership.directory import RaftPeerAddressSync
 from swarmpy.manager.membership.level_guard import FeatureLevelGuard
 from swarmpy.manager.membership.loop import MembershipReconciler
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY, RaftMemberRecord, load_or_join
+from swarmpy.manager.mesh.loop import MeshAdmitter
 from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
@@ -371,6 +372,7 @@ class Manager:
                     store, self._raft, clock, self._settings.state_dir, self._connect_to_releases
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
+                AuxiliaryLoop.MESH: lambda: MeshAdmitter(store),
                 AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
                 AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
                 AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,

@@ -84,10 +84,14 @@ class FilteredView:
         return [shown for row in rows if (shown := self.show(table, row)) is not None]
 
     def _without_hidden_services(self, node: Any) -> Any:
-        if not (node.unserved_ports or node.reboot) or self._caller.may(Role.VIEWER, ""):
+        if not (node.unserved_ports or node.maintenance) or self._caller.may(Role.VIEWER, ""):
             return node
         ports = tuple(one for one in node.unserved_ports if one.port in self._ports)
-        return replace(node, unserved_ports=ports, reboot=node.reboot and replace(node.reboot, message="", replicas={}))
+        reboot = node.reboot and replace(node.reboot, message="", replicas={})
+        mesh = node.mesh and replace(
+            node.mesh, turn=node.mesh.turn and replace(node.mesh.turn, message="", replicas={})
+        )
+        return replace(node, unserved_ports=ports, reboot=reboot, mesh=mesh)
 
     def _role_on_row(self, table: Table[Any], row: Any) -> Role | None:
         if table.scope is Scope.STACK:

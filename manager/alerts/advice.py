@@ -234,7 +234,9 @@ def for_task_without_data(
         then = f"; then a deployer can run {release}" if waits else ""
         return IssueAdvice(found.cause, f"{fix}{then}; unless it is restored, the task starts without that data")
     if node.is_cordoned and node.state is not NodeState.DOWN:
-        fix = f"wait for the reboot of node {node.name}, which has its data ({claim.label})"
+        is_reboot = node.maintenance is node.reboot and not node.is_off_mesh
+        awaited = f"the reboot of node {node.name}" if is_reboot else f"the mesh on node {node.name}"
+        fix = f"wait for {awaited}, which has its data ({claim.label})"
     elif node.state is NodeState.DOWN:
         fix = f"bring back node {node.name}, which has its data ({claim.label})"
         fix += restore and f"; if it is gone for good, {restore}"

@@ -23,6 +23,7 @@ class AuxiliaryLoop(enum.Enum):
     ENFORCER = "tasks stay on nodes that no longer meet their constraints"
     EVENT_HISTORY = "the event history has gaps"
     HOOKS = "updates with a before-update command wait"
+    MESH = "new nodes are not admitted to the mesh, and get no tasks"
     NETWORK_KEYS = "keys of encrypted networks are not created or rotated"
     PAYLOAD_REAPER = "old versions of secrets and configs are not deleted"
     REAPER = "stopped tasks are not deleted"

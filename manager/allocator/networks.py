@@ -14,6 +14,7 @@ from swarmpy import legacy_messages
 from swarmpy.manager.allocator.addresses import COOLDOWN_S, AddressPool
 from swarmpy.manager.allocator.shares import AddressUser, NetworkShares
 from swarmpy.manager.allocator.subnets import ReservedRanges
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.network import Network, NetworkAddress
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
@@ -224,7 +225,9 @@ class NetworkPools:
             any_expired = True
         return any_expired
 
-    def reserved_ranges(self, networks: Sequence[Network], nodes: Iterable[Node], bits: int) -> ReservedRanges:
+    def reserved_ranges(
+        self, networks: Sequence[Network], nodes: Iterable[Node], bits: int, mesh: MeshSpec | None
+    ) -> ReservedRanges:
         """Return the address ranges that a new subnet must avoid.
 
         Args:
@@ -233,14 +236,15 @@ class NetworkPools:
         addresses: set[str] = set()
         routed: set[str] = set()
         for node in nodes:
-            addresses |= {node.addr, node.data_addr}
+            addresses |= {node.addr} if node.is_on_mesh else {node.addr, node.data_addr}
             routed.update(node.description.subnets)
         near = {found for address in addresses if (found := enclosing_range(address, bits)) is not None}
         released = (
             *(item.address for item in self._orphaned_addresses),
             *(str(subnet) for _, subnet in self._subnet_cooldowns),
         )
-        return ReservedRanges(networks, (*near, *parse_ranges(released)), parse_ranges(routed))
+        mesh_ranges = parse_ranges([mesh.address_range] if mesh else [])
+        return ReservedRanges(networks, (*near, *mesh_ranges, *parse_ranges(released)), parse_ranges(routed))
 
     def _shortage_message(self, network_id: str, requested: str, now_s: float) -> str:
         pool = self._pools.get(network_id)

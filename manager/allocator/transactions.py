@@ -65,7 +65,7 @@ class AllocationTransactions:
             pools = spec.default_addr_pools or (DEFAULT_ADDR_POOL,)
             # With user-configured pools, avoid only the nodes' own addresses: the user knows what else is in them.
             bits = 32 if spec.default_addr_pools else CLOUD_PREFIX_LENGTH
-            taken = self.addresses.reserved_ranges(list(tx.all(NETWORKS)), tx.all(NODES), bits)
+            taken = self.addresses.reserved_ranges(list(tx.all(NETWORKS)), tx.all(NODES), bits, spec.mesh)
             for position, network_id in enumerate(network_ids):
                 network = tx.get(NETWORKS, network_id)
                 if network is None or network.subnet:

@@ -68,7 +68,7 @@ class ClusterSettingsApi:
     async def update(self, version: int, spec: ClusterSpec, request_id: str) -> Cluster:
         """Replace the settings. Raises OUT_OF_SEQUENCE if they changed since `version`.
 
-        The overlay data path port is preserved, even if an older client does not send it.
+        The overlay data path port and the mesh are preserved, even if an older client does not send them.
         """
         problems = validate_cluster_spec(spec)
         if problems:
@@ -87,7 +87,11 @@ class ClusterSettingsApi:
                     f"the data path port was set when the swarm was created ({port or 'the default'}): to use "
                     "another one, set it in node.toml on each node"
                 )
-            kept = msgspec.structs.replace(spec, data_path_port=port)
+            if spec.mesh not in (None, cluster.spec.mesh):
+                raise precondition(
+                    "an update of the settings cannot change the mesh: use `swarmpy swarm update --mesh`"
+                )
+            kept = msgspec.structs.replace(spec, data_path_port=port, mesh=cluster.spec.mesh)
             changed = msgspec.structs.replace(cluster, version=version, spec=kept, updated_at=now_s)
             if spec.autolock != bool(cluster.unlock_key):
                 changed = replace_unlock_key(changed, fresh_key if spec.autolock else "")

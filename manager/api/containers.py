@@ -69,6 +69,8 @@ class ContainerAttachments:
             node = tx.get(NODES, node_id)
             if node is None:
                 raise precondition("this node was removed from the cluster")
+            if node.is_off_mesh:
+                raise precondition("this node is not on the swarm's mesh: see `swarmpy info` for the cause")
             # Endpoints are keyed by id, so a container with a service's or task's id would overwrite it.
             if not wanted.id or tx.get(SERVICES, wanted.id) is not None or tx.get(TASKS, wanted.id) is not None:
                 raise invalid(f"{wanted.id!r} is not the id of a standalone container")

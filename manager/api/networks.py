@@ -22,7 +22,7 @@ from swarmpy.manager.api.resolve import find_network
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView, cluster_spec, get_cluster
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.subnets import parse_range, range_contains, ranges_overlap
@@ -139,6 +139,9 @@ def _check_overlap(view: StoreView, spec: NetworkSpec) -> None:
             owner = f"network {other.name}" if visible(view).get(NETWORKS, other.id) else "another stack's network"
             message = f"subnet {subnet} {legacy_messages.OVERLAPS} {taken} of {owner}: choose another one"
             raise invalid(message, Reason.SUBNET_OVERLAP)
+    if (mesh := cluster_spec(view).mesh) is not None and ranges_overlap(wanted, parse_range(mesh.address_range)):
+        message = f"subnet {subnet} {legacy_messages.OVERLAPS} {mesh.address_range} of the mesh: choose another one"
+        raise invalid(message, Reason.SUBNET_OVERLAP)
     if spec.is_lan:
         return  # a LAN network is meant to share the nodes' subnet
     for node in view.all(NODES):

@@ -16,7 +16,7 @@ from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
 from swarmpy.manager.dispatcher.assignments import TaskTemplateCache
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
-from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
+from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases, moved_nodes
 from swarmpy.manager.dispatcher.heartbeats import (
     MAX_MISSED_AFTER_FAILOVER,
     MAX_MISSED_HEARTBEATS,
@@ -37,7 +37,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 from swarmpy.model.route_status import EdgeNodeStatus
 from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
@@ -168,6 +168,8 @@ class Dispatcher:
 
     def report_endpoints(self, node_id: str, revision: int, busy: Iterable[str]) -> None:
         """Record the endpoints revision that a node's data plane has applied, and wake the sessions waiting for it."""
+        if (node := self.view.get(NODES, node_id)) is not None and node.is_off_mesh:
+            return  # it is sent no endpoints
         before = self.watermark.min_revision(self.endpoints.revision)
         self._wake_draining_sessions(self.watermark.report(node_id, revision, busy), before)
 
@@ -278,7 +280,7 @@ class Dispatcher:
                 self._heartbeats.expect_restart(node.id, now_s, period_s)
             else:
                 self._heartbeats.record(node.id, now_s, period_s, grace=MAX_MISSED_AFTER_FAILOVER)
-            if Capability.DATA_PLANE in node.description.capabilities:
+            if node.may_serve_clients:
                 # Until it reports, a live node's data plane may still send connections anywhere.
                 self.watermark.report(node.id, 0, ())
         self._watch = watch
@@ -299,10 +301,7 @@ class Dispatcher:
                 session.wake()
 
     def _handle_commit(self, commit: Commit) -> None:
-        moved = [
-            c.id for c in commit.changes_to(NODES) if c.before and c.after and c.before.data_addr != c.after.data_addr
-        ]
-        tasks = [task for node_id in moved for task in self._store.view().find(TASKS, "node_id", node_id)]
+        tasks = [task for node_id in moved_nodes(commit) for task in self._store.view().find(TASKS, "node_id", node_id)]
         service_ids = {*changed_releases(commit), *self.endpoints.update_port_aliases(self.view, commit)}
         tasks += (task for key in service_ids for task in self.view.find(TASKS, "service_id", key))
         self.endpoints.apply(commit, tasks)
@@ -394,6 +393,8 @@ class Dispatcher:
             # If it has a session, the node and its data plane have already come back.
             self.remove_from_watermark(change.id)
             self.reconnects.forget(change.id)
+        elif change.after.is_off_mesh:
+            self.remove_from_watermark(change.id)
 
     def _handle_role_change(self, change: RowChange[Node]) -> None:
         """Wake the affected sessions when a node's role or Raft member id, or a manager's address, changes."""
@@ -435,7 +436,9 @@ class Dispatcher:
     async def _wake_for_endpoints(self) -> None:
         """Wake the sessions in batches. As a separate function, it keeps no ended session alive between rounds."""
         sessions = [
-            session for session in self._sessions.values() if session.wants_endpoints or session.has_stopping_tasks
+            session
+            for session in self._sessions.values()
+            if session.wants_endpoints or session.has_stopping_tasks or self.endpoints.has_mesh
         ]
         for start in range(0, len(sessions), WAKE_BATCH_SIZE):
             for session in sessions[start : start + WAKE_BATCH_SIZE]:

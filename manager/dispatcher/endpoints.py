@@ -11,12 +11,13 @@ from typing import Final
 import msgspec
 
 from swarmpy.manager.dispatcher.containers import container_backend, container_neighbor, container_service
+from swarmpy.manager.dispatcher.mesh import mesh_config, mesh_peer
 from swarmpy.manager.dispatcher.tracked_rows import EndpointRowChangeTracker
 from swarmpy.manager.policy.port_moves import aliases_by_version, with_aliases
 from swarmpy.manager.policy.release_traffic import is_under_analysis, release_backend, traffic_settings
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.endpoints import (
     ENCODER,
@@ -106,11 +107,25 @@ def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool 
 
 
 def node_address(node: Node | None) -> NodeAddress | None:
-    """Return a node's data address; None if the node is gone or has not reported one."""
-    if node is None or not node.data_addr:
+    """Return a node's data address; None if the node is gone or has none that other nodes may use."""
+    if node is None:
+        return None
+    peer = mesh_peer(node)
+    address = (peer.address if peer else "") if node.is_off_mesh else node.data_addr
+    if not address:
         return None
     is_down = node.state is NodeState.DOWN
-    return NodeAddress(node_id=node.id, address=node.data_addr, is_down=is_down, boot_id=node.boot_id)
+    return NodeAddress(node_id=node.id, address=address, is_down=is_down, boot_id=node.boot_id, mesh=peer)
+
+
+def moved_nodes(commit: Commit) -> list[str]:
+    """Return the IDs of the nodes whose tasks this commit makes reachable, unreachable, or reachable elsewhere."""
+    return [
+        one.id
+        for one in commit.changes_to(NODES)
+        if one.before and one.after
+        if (one.before.data_addr, one.before.is_off_mesh) != (one.after.data_addr, one.after.is_off_mesh)
+    ]
 
 
 def changed_releases(commit: Commit) -> list[str]:
@@ -150,6 +165,9 @@ class EndpointSet:
         self._node_addresses = EndpointRowChangeTracker(
             {n.id: entry for n in self._nodes.values() if (entry := node_address(n)) is not None}
         )
+        self._cluster = find_cluster(view)
+        self._mesh = self._published_mesh = mesh_config(self._cluster, self._nodes.values())
+        self._peers_only: bytes | None = None
         services = {s.id: service_endpoint(s) for s in view.all(SERVICES)}
         self._services_with_hostname = {s.id: s for s in view.all(SERVICES) if s.spec.task.container.hostname}
         self._networks = EndpointRowChangeTracker({n.id: to_network_row(n) for n in view.all(NETWORKS) if n.subnet})
@@ -192,7 +210,11 @@ class EndpointSet:
             self._host_ports,
             self._node_addresses,
         )
-        return any(entry.has_pending for entry in tables)
+        return any(entry.has_pending for entry in tables) or self._mesh != self._published_mesh
+
+    @property
+    def has_mesh(self) -> bool:
+        return self._mesh is not None
 
     @property
     def has_analysis(self) -> bool:
@@ -221,17 +243,10 @@ class EndpointSet:
         """Apply one commit.
 
         Args:
-            moved_tasks: the tasks on nodes whose data address changed in it, and those of the services that
+            moved_tasks: the tasks on its `moved_nodes`, and those of the services that
                 `changed_releases` and `update_port_aliases` return for it.
         """
-        changed = False
-        for node_change in commit.changes_to(NODES):
-            if node_change.after is not None:
-                self._nodes[node_change.id] = node_change.after
-            else:
-                self._nodes.pop(node_change.id, None)
-            changed |= self._node_addresses.put(node_change.id, node_address(node_change.after))
-            changed |= self._follow_node_state(node_change.before, node_change.after)
+        changed = self._apply_nodes(commit)
         for network_change in commit.changes_to(NETWORKS):
             network = network_change.after
             row = to_network_row(network) if network is not None and network.subnet else None
@@ -252,6 +267,31 @@ class EndpointSet:
         changed |= self._apply_tasks(commit, moved_tasks)
         if changed:
             self.revision = commit.revision
+
+    def _apply_nodes(self, commit: Commit) -> bool:
+        """Update the nodes and the mesh's settings, and return whether anything changed."""
+        changed = False
+        node_changes, cluster_changes = commit.changes_to(NODES), commit.changes_to(CLUSTERS)
+        for node_change in node_changes:
+            if node_change.after is not None:
+                self._nodes[node_change.id] = node_change.after
+            else:
+                self._nodes.pop(node_change.id, None)
+            changed |= self._node_addresses.put(node_change.id, node_address(node_change.after))
+            changed |= self._follow_node_state(node_change.before, node_change.after)
+        for cluster_change in cluster_changes:
+            self._cluster = cluster_change.after
+        if node_changes or cluster_changes:
+            before, self._mesh = self._mesh, mesh_config(self._cluster, self._nodes.values())
+            changed |= self._mesh != before
+        if changed:
+            self._peers_only = None
+        return changed
+
+    def _reachable_node(self, node_id: str) -> Node | None:
+        """Return a node, unless traffic to it would go outside the mesh."""
+        node = self._nodes.get(node_id)
+        return None if node is None or node.is_off_mesh else node
 
     def _follow_node_state(self, before: Node | None, after: Node | None) -> bool:
         """Update the backends on a node that has gone down or come back, and return whether there are any."""
@@ -310,7 +350,9 @@ class EndpointSet:
             removed_nodes=removed_nodes,
             host_ports=host_ports,
             removed_host_ports=removed_host_ports,
+            mesh=self._mesh,
         )
+        self._published_mesh = self._mesh
         update = _with_backends(update, backends)
         self._published.append(EncodedEndpointsUpdate(self._published_revision, self.revision, ENCODER.encode(update)))
         while (
@@ -336,6 +378,16 @@ class EndpointSet:
             self._complete = self._encode_complete()
         return [self._complete]
 
+    def peers_only(self) -> bytes:
+        """Return a complete update with only the nodes and the mesh; the same object until either changes.
+
+        Its revision is 0, so that a node which has applied it is later sent everything.
+        """
+        if self._peers_only is None:
+            nodes = tuple(self._node_addresses.rows)
+            self._peers_only = ENCODER.encode(EndpointsUpdate(revision=0, complete=True, nodes=nodes, mesh=self._mesh))
+        return self._peers_only
+
     def _encode_complete(self) -> EncodedEndpointsUpdate:
         """Encode the complete set. It includes pending changes, which are harmless to send again later."""
         update = EndpointsUpdate(
@@ -346,6 +398,7 @@ class EndpointSet:
             neighbours=tuple(self._neighbours.rows),
             nodes=tuple(self._node_addresses.rows),
             host_ports=tuple(self._host_ports.rows),
+            mesh=self._mesh,
         )
         update = _with_backends(update, self._backends.rows)
         return EncodedEndpointsUpdate(0, self._published_revision, ENCODER.encode(update))
@@ -374,7 +427,7 @@ class EndpointSet:
         self, row: ContainerAttachment | None
     ) -> tuple[ServiceEndpoint | None, Backend | None, Neighbour | None]:
         """Return a standalone container's service, backend and neighbour rows; all None if it or its node is gone."""
-        node = self._nodes.get(row.node_id) if row is not None else None
+        node = self._reachable_node(row.node_id) if row is not None else None
         if row is None or node is None:
             return None, None, None
         return container_service(row, node), container_backend(row, node), container_neighbor(row, node)
@@ -382,7 +435,7 @@ class EndpointSet:
     def _backend_of(self, task: Task | None) -> Backend | None:
         if task is None or not task.is_discoverable:
             return None
-        node = self._nodes.get(task.node_id)
+        node = self._reachable_node(task.node_id)
         if node is None:
             return None
         backend = task_backend(task, node, autoscaled=task.service_id in self._autoscaled)
@@ -394,7 +447,7 @@ class EndpointSet:
     def _host_ports_of(self, task: Task | None) -> TaskHostPorts | None:
         if task is None or not task.host_ports or not task.occupies_node:
             return None
-        node = self._nodes.get(task.node_id)
+        node = self._reachable_node(task.node_id)
         if node is None:
             return None
         return TaskHostPorts(task_id=task.id, node_id=node.id, node_addr=node.data_addr, ports=task.host_ports)
@@ -406,7 +459,7 @@ class EndpointSet:
         """
         if task is None or not task.networks or not task.occupies_node:
             return None
-        node = self._nodes.get(task.node_id)
+        node = self._reachable_node(task.node_id)
         if node is None:
             return None
         service = self._services_with_hostname.get(task.service_id)

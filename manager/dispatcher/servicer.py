@@ -18,12 +18,13 @@ from swarmpy.errors import Code, SwarmError, invalid, node_removed, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
+from swarmpy.manager.dispatcher.mesh import checked_report, source_address, with_mesh_session
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
+from swarmpy.manager.store.view import cluster_level, find_cluster
 from swarmpy.model import features
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
 from swarmpy.model.states import NodeState
@@ -88,7 +89,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         """Serve one worker until it disconnects, a newer session replaces this one, or this manager ends it."""
         name = self._peer(context)
         hello = await _read_hello(request_iterator)
-        session = await self._open_session(name, hello)
+        session = await self._open_session(name, hello, source_address(context.peer()))
         try:
             await context.write(self._welcome(session, name))
             if self._stats is not None:
@@ -114,7 +115,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         await self._dispatcher.handle_restart(self._peer(context).node_id)
         return pb.AnnounceRestartResponse()
 
-    async def _open_session(self, name: CertificateSubject, hello: pb.Hello) -> WorkerSession:
+    async def _open_session(self, name: CertificateSubject, hello: pb.Hello, source: str) -> WorkerSession:
         if not hello.protocol_min <= PROTOCOL <= hello.protocol_max:
             raise SwarmError(
                 Code.NOT_SUPPORTED,
@@ -142,18 +143,23 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             # The old stream may be blocked writing to a dead peer and end much later.
             self._broker.session_ended(older)
         try:
-            if has_data_plane:
-                applied = hello.endpoints_applied
-                self._dispatcher.report_endpoints(name.node_id, applied.revision, applied.busy)
-            else:
-                self._dispatcher.remove_from_watermark(name.node_id)
-            await self._store.update(_register_node(name.node_id, hello, description, self._clock.now()))
+            self._record_applied(session, hello)
+            await self._store.update(_register_node(name.node_id, hello, description, source, self._clock.now()))
+            if row is not None and row.is_off_mesh:  # it did not count until now, and may have come onto the mesh
+                self._record_applied(session, hello)
             if hello.reports:
                 await self._queue_reports(session, 0, hello.reports)
         except BaseException:
             self._close_session(session)
             raise
         return session
+
+    def _record_applied(self, session: WorkerSession, hello: pb.Hello) -> None:
+        if session.wants_endpoints:
+            applied = hello.endpoints_applied
+            self._dispatcher.report_endpoints(session.node_id, applied.revision, applied.busy)
+        else:
+            self._dispatcher.remove_from_watermark(session.node_id)
 
     def _close_session(self, session: WorkerSession) -> None:
         self._dispatcher.unregister(session)
@@ -267,16 +273,21 @@ def _updated_manager_status(manager: ManagerStatus | None, hello: pb.Hello) -> M
 
 
 def _register_node(
-    node_id: str, hello: pb.Hello, description: NodeDescription, now_s: float
+    node_id: str, hello: pb.Hello, description: NodeDescription, source: str, now_s: float
 ) -> Callable[[Transaction], None]:
     def change(tx: Transaction) -> None:
         node = tx.get(NODES, node_id)
         if node is None:
             raise node_removed()
-        may_store_all = cluster_level(tx) >= features.FIREWALL_PROBLEMS
+        level = cluster_level(tx)
+        stored = msgspec.structs.replace(
+            description,
+            firewall_problems=description.firewall_problems if level >= features.FIREWALL_PROBLEMS else (),
+            mesh=checked_report(description.mesh) if level >= features.MESH else None,
+        )
         registered = msgspec.structs.replace(
             node,
-            description=description if may_store_all else msgspec.structs.replace(description, firewall_problems=()),
+            description=stored,
             state=NodeState.READY,
             message="",
             addr=hello.addr,
@@ -284,6 +295,7 @@ def _register_node(
             boot_id=hello.boot_id,
             manager=_updated_manager_status(node.manager, hello),
         )
+        registered = with_mesh_session(find_cluster(tx), node, registered, source)
         if registered != node:
             tx.update(NODES, msgspec.structs.replace(registered, updated_at=now_s))
 

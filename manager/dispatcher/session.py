@@ -74,6 +74,7 @@ class WorkerSession:
         self._assignments = AssignmentTracker(node_id, templates or TaskTemplateCache())
         self._holds_tasks = False
         self._endpoints_sent = endpoints_revision
+        self._peers_sent: bytes | None = None
         self._managers_sent = managers
         self._role_sent: tuple[NodeRole, int] | None = None
         self._keys_sent: KeyRing = ()
@@ -251,13 +252,7 @@ class WorkerSession:
         yield from self._cluster_messages(view, managers)
         yield from self._key_messages(view)
         yield from self._security_messages(view)
-        if self.wants_endpoints:
-            for update in endpoints.updates_since(self._endpoints_sent):
-                self._endpoints_sent = update.revision
-                yield pb.ManagerMessage(endpoints=pb.EndpointsBatch(update=update.data))
-            if endpoints.has_analysis != self._sampling_sent:
-                self._sampling_sent = endpoints.has_analysis
-                yield pb.ManagerMessage(version_sampling=pb.VersionSampling(enabled=self._sampling_sent))
+        yield from self._endpoint_messages(view, endpoints)
         if self._assignments.stopping:
             busy = tuple(sorted(t for t in self._assignments.stopping if watermark.is_busy(t)))
             state = (watermark.min_revision(endpoints.revision), busy)
@@ -275,6 +270,22 @@ class WorkerSession:
                 yield pb.ManagerMessage(name_question=pending[0])
         for tunnel_id in tuple(self._unsent_tunnels):
             yield pb.ManagerMessage(tunnel_request=self._unsent_tunnels.pop(tunnel_id))
+
+    def _endpoint_messages(self, view: StoreView, endpoints: EndpointSet) -> Iterator[pb.ManagerMessage]:
+        """Yield changed endpoints. A node off the mesh gets only its peers, or it would forward in plaintext."""
+        node = view.get(NODES, self.node_id)
+        if endpoints.has_mesh and (node is None or node.is_off_mesh or not self.wants_endpoints):
+            if (peers := endpoints.peers_only()) is not self._peers_sent:
+                self._peers_sent, self._endpoints_sent = peers, 0
+                yield pb.ManagerMessage(endpoints=pb.EndpointsBatch(update=peers))
+        elif self.wants_endpoints:
+            self._peers_sent = None
+            for update in endpoints.updates_since(self._endpoints_sent):
+                self._endpoints_sent = update.revision
+                yield pb.ManagerMessage(endpoints=pb.EndpointsBatch(update=update.data))
+            if endpoints.has_analysis != self._sampling_sent:
+                self._sampling_sent = endpoints.has_analysis
+                yield pb.ManagerMessage(version_sampling=pb.VersionSampling(enabled=self._sampling_sent))
 
     def _cluster_messages(self, view: StoreView, managers: tuple[str, ...]) -> Iterator[pb.ManagerMessage]:
         """Yield changes to the node's role and to the list of managers."""

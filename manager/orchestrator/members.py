@@ -140,6 +140,6 @@ class MemberGuard:
 
     def _is_drain_overridden(self, task: Task) -> bool:
         override, node = self._context.service.member_override, self._context.node(task.node_id)
-        if node is not None and node.reboot is not None and self._context.moves_for_reboot(task):
-            return node.reboot.is_forced or (override is not None and node.reboot.revision < override.revision)
+        if node is not None and (turn := node.maintenance) is not None and self._context.moves_for_reboot(task):
+            return turn.is_forced or (override is not None and turn.revision < override.revision)
         return override is not None and node is not None and node.spec_revision < override.revision

@@ -125,7 +125,7 @@ class ServiceContext:
         return NodeEffectOnTask.LEAVING if is_leaving else NodeEffectOnTask.STAYS
 
     def moves_for_reboot(self, task: Task) -> bool:
-        """Return whether a task leaves its node only because of a reboot. One with data there waits to be stopped."""
+        """Return whether a task leaves its node only because that is cordoned. One with data there stays."""
         node = self.node(task.node_id)
         if node is None or not node.is_cordoned or node.spec.availability is Availability.DRAIN or not task.slot:
             return False

@@ -9,7 +9,7 @@ from swarmpy.model.place import SlotId
 from swarmpy.model.spec import NO_RESOURCES, Placement, Resources, TaskSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
+from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down, shutdown_reason
 
 
 def find_violations(
@@ -28,7 +28,7 @@ def find_violations(
         placements: returns the placements of which a task's node must satisfy at least one.
     """
     if is_shutting_down(node):
-        return [(task, f"node {node.name} is shutting down") for task in tasks if task.is_wanted]
+        return [(task, shutdown_reason(node)) for task in tasks if task.is_wanted]
     found: list[tuple[Task, str]] = []
     eligible: list[tuple[Task, TaskSpec]] = []
     reserved_slots: set[tuple[str, SlotId]] = set()

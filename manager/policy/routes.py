@@ -32,7 +32,11 @@ def find_secret(view: StoreView, name_or_id: str) -> Secret | None:
 
 def serves_routes(node: Node, settings: EdgeSpec) -> bool:
     """Return whether a node may have the routes and their keys."""
-    return Capability.EDGE in node.description.capabilities and meets_route_constraints(node, settings)
+    return (
+        Capability.EDGE in node.description.capabilities
+        and not node.is_off_mesh
+        and meets_route_constraints(node, settings)
+    )
 
 
 def meets_route_constraints(node: Node, settings: EdgeSpec) -> bool:

@@ -83,8 +83,8 @@ def ready_holders(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def can_hold(node: Node) -> bool:
-    """Return whether a node runs containers and a release with swarm images."""
-    return bool(node.description.image_port)
+    """Return whether a node runs containers and a release with swarm images, and other nodes may reach it."""
+    return bool(node.description.image_port) and not node.is_off_mesh
 
 
 def describe_last_copies(view: StoreView, node: Node) -> str:

@@ -172,10 +172,14 @@ def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
 
 
 def _is_rebooting(node: Node | None) -> bool:
-    """Return whether a node will take its tasks back after a reboot. A user who drains it wants them to move."""
-    if node is None or node.reboot is None:
+    """Return whether a node will take its tasks back after a reboot, or once it is on the mesh.
+
+    A user who drains it wants them to move.
+    """
+    if node is None or node.spec.availability is Availability.DRAIN:
         return False
-    return node.reboot.has_begun and node.spec.availability is not Availability.DRAIN
+    is_joining_mesh = node.is_off_mesh and node.state is not NodeState.DOWN
+    return is_joining_mesh or (node.maintenance is not None and node.maintenance.has_begun)
 
 
 def _is_away(node: Node | None) -> bool:

@@ -174,7 +174,7 @@ def _returns_shortly(info: NodeInfo | None) -> bool:
 def _unavailable_reason(info: NodeInfo) -> str:
     """Return why the node takes no tasks, apart from a restart of its swarmpyd; empty if it takes some."""
     if info.node.is_cordoned:
-        return "the node is being rebooted"
+        return f"the node is {info.node.cordon_reason}"
     if info.node.state is NodeState.DOWN:
         return "the node is down"
     reasons = {Availability.DRAIN: "the node is drained", Availability.PAUSE: "the node is paused"}

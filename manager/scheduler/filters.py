@@ -21,7 +21,6 @@ from swarmpy.reasons import Reason
 
 _NOT_READY: Final = PendingReason("not ready", (Reason.NODE_NOT_READY,))
 _NOT_ACTIVE: Final = PendingReason("not available for new tasks", (Reason.NODE_NOT_ACTIVE,))
-_REBOOTING: Final = PendingReason("being rebooted", (Reason.NODE_NOT_READY,))
 _CONSTRAINT: Final = PendingReason("scheduling constraints not satisfied", (Reason.UNMET_CONSTRAINT,))
 _PLATFORM: Final = PendingReason("unsupported platform", (Reason.UNSUPPORTED_PLATFORM,))
 
@@ -86,7 +85,7 @@ def check_ready(_requirements: NodeRequirements, info: NodeInfo) -> PendingReaso
         return _NOT_READY
     if info.node.spec.availability is not Availability.ACTIVE:
         return _NOT_ACTIVE
-    return _REBOOTING if info.node.is_cordoned else None
+    return PendingReason(info.node.cordon_reason, (Reason.NODE_NOT_READY,)) if info.node.is_cordoned else None
 
 
 def check_capabilities(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:

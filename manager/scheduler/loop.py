@@ -405,7 +405,7 @@ def _may_unblock_tasks(change: RowChange[Node]) -> bool:
         return True
     if after.state is not NodeState.READY:
         return before.state is not after.state
-    if before.reboot_step is not after.reboot_step:
+    if (before.maintenance_step, before.is_off_mesh) != (after.maintenance_step, after.is_off_mesh):
         return True
     return (before.state, before.spec, before.description) != (after.state, after.spec, after.description)
 

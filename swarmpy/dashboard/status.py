@@ -158,7 +158,7 @@ def task_badge(mirror: ClusterMirror, task: Task) -> Badge:
 
 def node_badge(node: Node) -> Badge:
     if node.is_away_for_reboot or (node.is_cordoned and node.state is not NodeState.DOWN):
-        return Badge(BadgeColor.WARN, node.reboot_text.capitalize())
+        return Badge(BadgeColor.WARN, (node.reboot.status_text if node.reboot else node.cordon_reason).capitalize())
     if node.state is NodeState.DOWN:
         return Badge(BadgeColor.BAD, "Down")
     if node.is_restarting:

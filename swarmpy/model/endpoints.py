@@ -258,7 +258,7 @@ class EndpointsUpdate(Model, frozen=True):
     `starting_backends` and `canary_backends` are sent separately from `backends` so that data planes of earlier
     releases, which would treat them as ordinary ones, ignore them.
 
-    In a swarm with a mesh, `mesh` is set in complete updates and whenever it changes.
+    In a swarm with a mesh, `mesh` is set in every update.
     """
 
     revision: int

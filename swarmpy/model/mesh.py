@@ -1,12 +1,15 @@
 """The WireGuard mesh: its settings, what a node reports and is assigned, and what nodes are sent.
 
-`manager/mesh/plan.py` explains the order of events.
+`manager/mesh/admission.py` explains the order of events.
 """
 
 import enum
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.model.base import Model
+from swarmpy.model.reboot import NodeReboot
 
 DEFAULT_MESH_PORT: Final = 4788
 """Outside the ephemeral, task and published ranges, and not the 51820 of users' own tunnels."""
@@ -44,16 +47,18 @@ class MeshPhase(enum.StrEnum):
 
 
 class MeshStatus(Model, frozen=True):
-    """The state of a cluster's mesh. The API starts a conversion, and the leader's `mesh` loop writes the rest.
+    """The state of a cluster's mesh. The API starts a conversion, and the leader's mesh loops write the rest.
 
     Attributes:
         problems: what keeps the conversion in PREPARING, each with its fix.
         last_address: the address that was assigned last. The next node gets a later one.
+        is_forced: the conversion stops members of a service even while others are missing.
     """
 
     phase: MeshPhase = MeshPhase.ACTIVE
     problems: tuple[str, ...] = ()
     last_address: str = ""
+    is_forced: bool = False
 
 
 class MeshDriver(enum.StrEnum):
@@ -82,7 +87,7 @@ class MeshReport(Model, frozen=True):
 
 
 class NodeMesh(Model, frozen=True):
-    """A node's place in the mesh, written by the leader's `mesh` loop.
+    """A node's place in the mesh, written by the leader's mesh loops.
 
     Attributes:
         address: the node's mesh address, which never changes; empty if it has not been admitted yet.
@@ -90,6 +95,7 @@ class NodeMesh(Model, frozen=True):
         is_active: the node must use `address` as its data address.
         former_address: its data address outside the mesh, while the swarm is being converted.
         problem: why the managers refuse the node, with the fix.
+        turn: the progress of its conversion, which takes the steps of a reboot. At REBOOTING it changes its address.
     """
 
     address: str = ""
@@ -97,13 +103,18 @@ class NodeMesh(Model, frozen=True):
     is_active: bool = False
     former_address: str = ""
     problem: str = ""
+    turn: NodeReboot | None = None
+
+    def as_required(self) -> "NodeMesh":
+        """Return this for a node that may no longer do anything outside the mesh."""
+        return replace(self, is_active=True, former_address="", turn=None)
 
 
 class MeshPeer(Model, frozen=True):
     """An admitted node, as all nodes are told. The fields are those of its `NodeMesh` and `MeshReport`.
 
-    `observed_endpoint` is the source address of its connection to the leader, if that is not among `endpoints`. The
-    node is then behind NAT, as seen from there.
+    `observed_endpoint` is the source address of its connection to the leader, or else a manager's advertised address,
+    if the node does not have that address itself. It is then behind NAT.
     """
 
     address: str

@@ -163,7 +163,7 @@ class Node(Model, frozen=True):
     `unserved_ports` and `security`. `user_port_problem` is the reason why a manager does not serve the user port.
     `reboot` is set from the request for a reboot until its end.
 
-    In a swarm with a mesh, the leader's `mesh` loop writes `mesh`, and the dispatcher writes `observed_addr`, the
+    In a swarm with a mesh, the leader's mesh loops write `mesh`, and the dispatcher writes `observed_addr`, the
     source address of the node's session.
     """
 
@@ -203,6 +203,41 @@ class Node(Model, frozen=True):
         return self.mesh is not None and bool(self.mesh.public_key) and self.data_addr == self.mesh.address
 
     @property
+    def is_off_mesh(self) -> bool:
+        """Whether the node has to be on the mesh but is not. It then has no tasks, endpoints or routes."""
+        return self.mesh is not None and self.mesh.is_active and not self.mesh.former_address and not self.is_on_mesh
+
+    @property
+    def mesh_problem(self) -> str:
+        """Why the node cannot take part in a mesh, with the fix; empty if nothing is known against it."""
+        if self.mesh is not None and self.mesh.problem:
+            return self.mesh.problem
+        if self.description.mesh is not None and self.description.mesh.problem:
+            return self.description.mesh.problem
+        if self.description.hostname and Capability.MESH not in self.description.capabilities:
+            return f"its release ({self.description.engine_version or 'unknown'}) has no mesh: upgrade it"
+        return ""
+
+    @property
+    def mesh_text(self) -> str:
+        """The node's state in the mesh as users see it; empty if the swarm has none."""
+        if self.mesh is None:
+            return ""
+        if self.mesh.turn is not None:
+            return "switching" if self.mesh.turn.step is RebootStep.REBOOTING else self.mesh.turn.step.value
+        if self.is_on_mesh:
+            return "active"
+        if self.mesh_problem:
+            return "failed"
+        return "prepared" if self.is_prepared_for_mesh and not self.mesh.is_active else "joining"
+
+    @property
+    def is_prepared_for_mesh(self) -> bool:
+        """Whether the node has been admitted to the mesh, and has set up its device."""
+        mesh, report = self.mesh, self.description.mesh
+        return mesh is not None and report is not None and bool(mesh.public_key) and report.address == mesh.address
+
+    @property
     def is_restarting(self) -> bool:
         """Whether the node's swarmpyd has stopped, left its tasks running, and is expected back."""
         return self.state is NodeState.UNKNOWN
@@ -217,9 +252,28 @@ class Node(Model, frozen=True):
         return None if self.reboot is None else self.reboot.step
 
     @property
+    def maintenance(self) -> NodeReboot | None:
+        """The node's turn in the conversion to the mesh, or else its reboot. Tasks are treated alike in both."""
+        return (self.mesh and self.mesh.turn) or self.reboot
+
+    @property
+    def maintenance_step(self) -> RebootStep | None:
+        return None if (maintenance := self.maintenance) is None else maintenance.step
+
+    @property
     def is_cordoned(self) -> bool:
-        """Whether a reboot keeps new tasks off the node, whatever its availability."""
-        return self.reboot_step in (RebootStep.DRAINING, RebootStep.STOPPING, RebootStep.REBOOTING)
+        """Whether new tasks are kept off the node, whatever its availability."""
+        steps = (RebootStep.DRAINING, RebootStep.STOPPING, RebootStep.REBOOTING)
+        return self.maintenance_step in steps or self.is_off_mesh
+
+    @property
+    def cordon_reason(self) -> str:
+        """Why the node is cordoned, to follow "the node is"; empty if it is not."""
+        if not self.is_cordoned:
+            return ""
+        if self.is_off_mesh:
+            return "not on the mesh"
+        return "being rebooted" if self.maintenance is self.reboot else "moving to the mesh"
 
     @property
     def is_away_for_reboot(self) -> bool:
@@ -238,8 +292,9 @@ class Node(Model, frozen=True):
 
     @property
     def may_serve_clients(self) -> bool:
-        """Whether the node has a load balancer and is not down."""
-        return self.state is not NodeState.DOWN and Capability.DATA_PLANE in self.description.capabilities
+        """Whether the node has a load balancer, gets endpoints and is not down."""
+        has_data_plane = Capability.DATA_PLANE in self.description.capabilities
+        return self.state is not NodeState.DOWN and has_data_plane and not self.is_off_mesh
 
 
 def with_spec(node: Node, spec: NodeSpec, *, revision: int, now_s: float) -> Node:

@@ -59,7 +59,7 @@ def desired_state_for_node(placement: Placement, node: Node | None, node_id: str
     if node.state is NodeState.DOWN:
         return LEFT  # it may only be overloaded, and no other node can take its task
     if is_shutting_down(node):
-        return DesiredSlot(DesiredSlotState.EMPTY, f"node {node.name} is shutting down")
+        return DesiredSlot(DesiredSlotState.EMPTY, shutdown_reason(node))
     problem = explain_placement_mismatch(placement, node)
     if problem is not None:
         return DesiredSlot(DesiredSlotState.EMPTY, problem)
@@ -72,8 +72,15 @@ def desired_node_ids(placement: Placement, nodes: Iterable[Node]) -> set[str]:
 
 
 def is_shutting_down(node: Node) -> bool:
-    """Return whether all tasks on a node must stop, at its own request or for its reboot."""
-    return node.reboot_step in (RebootStep.STOPPING, RebootStep.REBOOTING) or reports_shutdown(node)
+    """Return whether all tasks on a node must stop, at its own request, for maintenance, or for lack of the mesh."""
+    is_emptied = node.maintenance_step in (RebootStep.STOPPING, RebootStep.REBOOTING)
+    return is_emptied or node.is_off_mesh or reports_shutdown(node)
+
+
+def shutdown_reason(node: Node) -> str:
+    """Return the reason to give to the tasks on a node that `is_shutting_down`."""
+    is_for_mesh = node.is_off_mesh or node.maintenance is not node.reboot
+    return f"node {node.name} is {(is_for_mesh and node.cordon_reason) or 'shutting down'}"
 
 
 def reports_shutdown(node: Node) -> bool:

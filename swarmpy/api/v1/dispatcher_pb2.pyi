@@ -330,7 +330,6 @@ class Welcome(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     MANAGERS_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
-    MESH_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     session_id: _builtins.str
     heartbeat_period_s: _builtins.float
@@ -341,10 +340,6 @@ class Welcome(_message.Message):
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port"""
 
-    @_builtins.property
-    def mesh(self) -> _types_pb2.MeshSpec:
-        """absent: the swarm has no mesh yet"""
-
     def __init__(
         self,
         *,
@@ -354,11 +349,10 @@ class Welcome(_message.Message):
         cluster_id: _builtins.str = ...,
         managers: _abc.Iterable[_builtins.str] | None = ...,
         data_path_port: _builtins.int = ...,
-        mesh: _types_pb2.MeshSpec | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["mesh", b"mesh"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "data_path_port", b"data_path_port", "heartbeat_period_s", b"heartbeat_period_s", "managers", b"managers", "mesh", b"mesh", "protocol", b"protocol", "session_id", b"session_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "data_path_port", b"data_path_port", "heartbeat_period_s", b"heartbeat_period_s", "managers", b"managers", "protocol", b"protocol", "session_id", b"session_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3363,9 +3363,11 @@ class MeshStatus(_message.Message):
     PHASE_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     LAST_ADDRESS_FIELD_NUMBER: _builtins.int
+    IS_FORCED_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
     """empty: active"""
     last_address: _builtins.str
+    is_forced: _builtins.bool
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -3374,10 +3376,11 @@ class MeshStatus(_message.Message):
         phase: _builtins.str = ...,
         problems: _abc.Iterable[_builtins.str] | None = ...,
         last_address: _builtins.str = ...,
+        is_forced: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_address", b"last_address", "phase", b"phase", "problems", b"problems"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_forced", b"is_forced", "last_address", b"last_address", "phase", b"phase", "problems", b"problems"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3427,11 +3430,14 @@ class NodeMesh(_message.Message):
     IS_ACTIVE_FIELD_NUMBER: _builtins.int
     FORMER_ADDRESS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    TURN_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     public_key: _builtins.str
     is_active: _builtins.bool
     former_address: _builtins.str
     problem: _builtins.str
+    @_builtins.property
+    def turn(self) -> Global___NodeReboot: ...
     def __init__(
         self,
         *,
@@ -3440,10 +3446,11 @@ class NodeMesh(_message.Message):
         is_active: _builtins.bool = ...,
         former_address: _builtins.str = ...,
         problem: _builtins.str = ...,
+        turn: Global___NodeReboot | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["turn", b"turn"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "former_address", b"former_address", "is_active", b"is_active", "problem", b"problem", "public_key", b"public_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "former_address", b"former_address", "is_active", b"is_active", "problem", b"problem", "public_key", b"public_key", "turn", b"turn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

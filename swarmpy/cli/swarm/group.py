@@ -27,6 +27,7 @@ from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
 from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, USER_PORT_FLAGS, apply_edge_flags, apply_user_port_flags
 from swarmpy.cli.swarm.log_flags import LOG_FLAGS, apply_log_flags, log_settings_warnings
+from swarmpy.cli.swarm.mesh import MESH_FLAGS, requested_mesh
 from swarmpy.cli.swarm.restore import restore
 from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
@@ -75,6 +76,7 @@ ADDRESS_FLAGS: Final = (
 INIT_FLAGS: Final = (
     *SETTINGS_FLAGS,
     *ADDRESS_FLAGS,
+    *MESH_FLAGS,
     Flag("data-path-port", "PORT", "UDP port for data path traffic (default: 4789)"),
     Flag("default-addr-pool", "SUBNET", "Address pool for network subnets (default: 10.0.0.0/8)", many=True),
     Flag("default-addr-pool-mask-length", "BITS", "Prefix length of subnets from the address pool (default: 24)"),
@@ -314,6 +316,7 @@ def _apply_settings(spec: ClusterSpec, flags: FlagValues) -> ClusterSpec:
         "logs": apply_log_flags(spec.logs, flags),
         "edge": apply_edge_flags(spec.edge, flags),
         "access": apply_user_port_flags(spec.access, flags),
+        "mesh": requested_mesh(flags, spec.mesh),
     }
     return msgspec.structs.replace(spec, **{k: v for k, v in values.items() if v is not None})
 

@@ -137,6 +137,9 @@ class Worker:
             elif now_s >= process.status.at + STARTUP_S:
                 self._set_status(process, ready=True, ready_since=now_s)
 
+    def peer(self) -> str:
+        return "unix:"
+
     async def write(self, message: pb.ManagerMessage) -> None:
         """Receive a message. The worker is its own session's gRPC context."""
         kind = message.WhichOneof("message") if self.is_reachable else None
