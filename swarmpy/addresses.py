@@ -37,6 +37,11 @@ def is_ip_address(text: str) -> bool:
     return True
 
 
+def is_reachable_address(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
+    """Return whether an address is of a kind that other machines can send to."""
+    return not (address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified)
+
+
 def is_data_path_port(port: int) -> bool:
     """Return whether `port` is valid for overlay network tunnels; 0 selects the default.
 

@@ -18,7 +18,9 @@ def main() -> int:
         from swarmpy.worker.worker import Worker
 
         startup.enable_gc()
-        node_env = detect_node_environment(arguments.state_dir, arguments.addr, arguments.data_addr)
+        node_env = detect_node_environment(
+            arguments.state_dir, arguments.addr, arguments.data_addr, arguments.mesh_addr
+        )
         with lock_directory(node_env.state_dir / "worker"):
             await Worker(node_env, SystemClock()).run()
 

@@ -110,7 +110,7 @@ class TaskRuntime:
         self._rng = rng
         self._identity = identity
         self._name_server: Callable[[], str] | None = None
-        self._published_on = default_publish_addresses(node_env.state_dir, node_env.data_addr)
+        self._published_on = default_publish_addresses(node_env.state_dir, node_env.public_addr)
         self.timers = Timers(clock)
         self.events = EventBus(clock)
         self.rebooter = MachineRebooter(node_env)
@@ -138,6 +138,7 @@ class TaskRuntime:
             rng=rng,
             ephemeral=parse_ephemeral_range(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text()),
             published_on=next((a for a in self._published_on if ":" not in a), ""),
+            public_address=node_env.public_addr,
         )
         records = ContainerRecordStore(node_env.state_dir / "worker" / "containers")
         self.runner = self._make_runner(self._make_executors(), records)
@@ -340,7 +341,7 @@ class TaskRuntime:
         """Return the addresses of this node and of the managers."""
         identity = self._identity()
         managers = (parse_address(manager, "the manager").host for manager in (identity.managers if identity else ()))
-        return (self._node_env.addr, self._node_env.data_addr, *managers)
+        return (self._node_env.addr, self._node_env.data_addr, self._node_env.public_addr, *managers)
 
     @cached_property
     def _event_feed(self) -> ContainerEventPublisher | None:

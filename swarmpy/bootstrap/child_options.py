@@ -11,11 +11,11 @@ from typing import Final, NoReturn
 
 EX_USAGE: Final = 2
 REQUIRED_OPTIONS: Final = ("--state-dir", "--addr")
-COMMON_OPTIONS: Final = (*REQUIRED_OPTIONS, "--data-addr")
+COMMON_OPTIONS: Final = (*REQUIRED_OPTIONS, "--data-addr", "--mesh-addr")
 
 
 def read_options(argv: Sequence[str] | None = None, *, more: Collection[str] = ()) -> dict[str, str]:
-    """Return the values by option name. `--data-addr` defaults to `--addr`.
+    """Return the values by option name. `--data-addr` defaults to `--addr`; `--mesh-addr` is empty by default.
 
     Args:
         argv: the arguments; None uses `sys.argv`.
@@ -26,7 +26,7 @@ def read_options(argv: Sequence[str] | None = None, *, more: Collection[str] = (
     known = (*COMMON_OPTIONS, *more)
     if len(argv) % 2 or not given.keys() <= set(known) or not given.keys() >= set(REQUIRED_OPTIONS):
         exit_with_usage_error(f"the supported options are {', '.join(f'{name} VALUE' for name in known)}")
-    return {"--data-addr": given["--addr"], **given}
+    return {"--data-addr": given["--addr"], "--mesh-addr": "", **given}
 
 
 def exit_with_usage_error(reason: str) -> NoReturn:

@@ -37,12 +37,13 @@ class ProcessOptions(NamedTuple):
     state_dir: Path
     addr: str
     data_addr: str
+    mesh_addr: str = ""
 
 
 def options() -> ProcessOptions:
     """Parse this process's command line; exit if it is invalid."""
     given = read_options()
-    return ProcessOptions(Path(given["--state-dir"]), given["--addr"], given["--data-addr"])
+    return ProcessOptions(Path(given["--state-dir"]), given["--addr"], given["--data-addr"], given["--mesh-addr"])
 
 
 @contextmanager

@@ -48,7 +48,7 @@ class ChildProcess:
 
     `run_path` returns the path of a file in `run/`. `<name>.pid` identifies the running process for a later supervisor,
     and `<name>.error` holds its message if it exited with status 78. `stderr` is the path of a FIFO for its standard
-    error; by default it inherits ours.
+    error; by default it inherits ours. `niceness` is set if this process has the permission.
     """
 
     def __init__(
@@ -63,6 +63,7 @@ class ChildProcess:
         wall: Callable[[], float],
         on_gone: Callable[[], None],
         stderr: str | None = None,
+        niceness: int | None = None,
     ) -> None:
         self.name = name
         self.state = STOPPED
@@ -76,6 +77,7 @@ class ChildProcess:
         self._wall_clock = wall
         self._on_exit = on_gone
         self._stderr = stderr
+        self._niceness = niceness
         self._forked: ForkedChild | None = None  # None for an adopted process
         self._pidfd = -1
         self._start_time = 0
@@ -201,6 +203,9 @@ class ChildProcess:
             log_line(f"swarmpyd: {self.name}: {self._last_exit}", "error")
             self._schedule_restart()
             return
+        if self._niceness is not None:
+            with contextlib.suppress(PermissionError, ProcessLookupError):
+                os.setpriority(os.PRIO_PROCESS, forked.pid, self._niceness)
         forked.release()
         self._forked = forked
         self._watch(forked.pid, forked.start_time, forked.pidfd)

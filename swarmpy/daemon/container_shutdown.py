@@ -9,6 +9,7 @@ import os
 from swarmpy.daemon.child import STOPPED
 from swarmpy.daemon.containerd import TASKS
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
+from swarmpy.daemon.wireguard_go import MESH_DIRECTORY
 from swarmpy.linux.json_lines import log_line
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
@@ -66,7 +67,8 @@ class ContainerShutdown:
     def _needs_cleanup(self) -> bool:
         if self._runtime.socket and not self._runtime.argv:
             return True  # a shared containerd: we cannot see from here whether it runs our containers
-        return any(os.path.exists(self._run_path(name)) for name in (_NETWORK_MARKER, FORWARDED_PORTS_FILE)) or any(
+        markers = (_NETWORK_MARKER, FORWARDED_PORTS_FILE, MESH_DIRECTORY)
+        return any(os.path.exists(self._run_path(name)) for name in markers) or any(
             _has_content(self._run_path(name)) for name in (TASKS, _NETNS_DIRECTORY)
         )
 

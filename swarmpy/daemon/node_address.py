@@ -63,11 +63,16 @@ def detect_address(previous: str) -> str:
 
 
 def primary_address() -> str:
-    """Return the source address of the default route, or 127.0.0.1. No packet is sent."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            # A datagram socket's connect only picks a route; 192.0.2.1 is reserved for documentation.
-            probe.connect(("192.0.2.1", 9))
-        except OSError:
-            return LOOPBACK
-        return str(probe.getsockname()[0])
+    """Return the source address of the default route, or 127.0.0.1."""
+    return default_source(socket.AF_INET) or LOOPBACK
+
+
+def default_source(family: socket.AddressFamily) -> str:
+    """Return the source address of an address family's default route, or an empty string. No packet is sent."""
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            # A datagram socket's connect only picks a route; these addresses are reserved for documentation.
+            probe.connect(("192.0.2.1" if family == socket.AF_INET else "2001:db8::1", 9))
+            return str(probe.getsockname()[0])
+    except OSError:
+        return ""

@@ -19,6 +19,7 @@
     balancer-processes = 4                       # default: up to half the cores, added when one is busy
     address-pools = ["10.99.0.0/16"]             # ranges for node-local container addresses
     data-path-port = 7789                        # overlay network port, the same on all nodes; default: 4789
+    mesh-endpoint = "203.0.113.7"                # where other nodes reach this one's mesh port; default: detected
 
     [access]
     group = "swarmpy"                            # its members may use the CLI
@@ -67,7 +68,7 @@ from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 from typing import Any, Final
 
-from swarmpy.addresses import is_data_path_port
+from swarmpy.addresses import is_data_path_port, is_reachable_address
 from swarmpy.daemon import publish_drivers
 from swarmpy.daemon.containerd import DRIVERS
 from swarmpy.errors import SwarmError, invalid
@@ -98,7 +99,14 @@ _SECTIONS: Final = (
     "upgrade",
     "reboot",
 )
-_NETWORK_KEYS: Final = ("publish-driver", "publish-addresses", "address-pools", "data-path-port", "balancer-processes")
+_NETWORK_KEYS: Final = (
+    "publish-driver",
+    "publish-addresses",
+    "address-pools",
+    "data-path-port",
+    "balancer-processes",
+    "mesh-endpoint",
+)
 _MAX_BALANCER_PROCESSES: Final = 64
 _REBOOT_REQUIRED_FILE: Final = "/run/reboot-required"
 
@@ -153,6 +161,7 @@ class NodeConfigFile:
     managed_upgrades: bool = True
     managed_reboots: bool = True
     reboot_required_file: str = _REBOOT_REQUIRED_FILE
+    mesh_endpoint: str = ""
 
 
 def read_node_file(state_dir: Path) -> NodeConfigFile:
@@ -258,6 +267,7 @@ def parse_node_file(text: str) -> NodeConfigFile:
         else 0,
         address_pools=_parse_address_pools(network.get("address-pools", [])),
         data_path_port=_parse_data_path_port(network.get("data-path-port", 0)),
+        mesh_endpoint=_parse_mesh_endpoint(_get_string("network", network, "mesh-endpoint")),
         allow_privileged=privileged,
         allow_devices=devices,
         volume_plugins=_parse_volume_plugins(containers.get("volume-plugins", list(VOLUME_PLUGINS))),
@@ -325,6 +335,18 @@ def _parse_address_pools(found: object) -> tuple[IPv4Network, ...]:
     except ValueError:
         """Reported below."""
     raise invalid('[network] address-pools must be a list of IPv4 networks, such as ["10.99.0.0/16"]')
+
+
+def _parse_mesh_endpoint(text: str) -> str:
+    if not text:
+        return ""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        raise invalid(f"[network] mesh-endpoint must be an IP address without a port, not {text!r}") from None
+    if not is_reachable_address(address):
+        raise invalid(f"[network] mesh-endpoint = {text!r} cannot be reached from other machines: use another address")
+    return str(address)
 
 
 def _parse_data_path_port(found: object) -> int:

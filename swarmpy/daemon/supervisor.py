@@ -8,7 +8,7 @@ import signal
 import sys
 import time
 
-from swarmpy.daemon import access, container_permissions, containerd, haproxy, publish_drivers
+from swarmpy.daemon import access, container_permissions, containerd, haproxy, publish_drivers, wireguard_go
 from swarmpy.daemon.api_sockets import ApiSockets
 from swarmpy.daemon.child import STOPPED, ChildProcess
 from swarmpy.daemon.container_shutdown import ContainerShutdown
@@ -16,7 +16,7 @@ from swarmpy.daemon.descriptor_store import DescriptorStore
 from swarmpy.daemon.handover import SOCKET as HANDOVER_SOCKET
 from swarmpy.daemon.handover import SocketHandoverSender, take_over
 from swarmpy.daemon.installation import WATCHDOG_MODULE, find_installation
-from swarmpy.daemon.node_address import check_address, detect_address
+from swarmpy.daemon.node_address import address_family, check_address, detect_address
 from swarmpy.daemon.notify import ReadinessNotifier, notify
 from swarmpy.daemon.orphans import OrphanedTaskExitLog
 from swarmpy.daemon.settings import (
@@ -29,6 +29,7 @@ from swarmpy.daemon.settings import (
     MANAGER,
     PROCESSES,
     TASKHOST,
+    WIREGUARD,
     WORKER,
     child_commands,
     child_environment,
@@ -53,6 +54,7 @@ SOCKET = "supervisor.sock"
 NODE_SOCKET = "node.sock"  # the worker's socket for CLI commands
 _PORT_PREFIX, _STORED_PREFIX = "port", "kept"  # name prefixes of handed-over sockets
 PERSISTENT_CHILDREN = (TASKHOST, CONTAINERD)  # keep running when the supervisor exits, like the tasks they host
+_USE_DATA_ADDRESS = (DATAPLANE, WORKER)
 EX_TEMPFAIL = 75  # the exit status that asks systemd for a restart
 
 
@@ -120,6 +122,8 @@ def prepare_node(state: StateDirectory, settings: Settings) -> None:
         "manager": old.get("manager") is True,
         "boot_id": boot,
     }
+    if old.get("mesh_addr"):  # not checked: after a reboot, the machine has it only once the worker has started
+        node["mesh_addr"] = old["mesh_addr"]
     if old.get("boot_id") != boot:
         state.clear_run_directory()
     if node != old:
@@ -162,34 +166,49 @@ class Supervisor:
         self._server = LineServer(loop, state.run(SOCKET), self._handle)
         self._runtime = runtime
         self._containerd_stderr = open_forwarder(loop, state.run("containerd.output")) if runtime.argv else None
-        node, environment = state.node, child_environment(os.environ)
-        options = ["--state-dir", state.path, "--addr", str(node["addr"]), "--data-addr", str(node["data_addr"])]
+        self._commands = table
+        environment = child_environment(os.environ)
+        variables = {CONTAINERD: {"PATH": runtime.path}, WIREGUARD: wireguard_go.ENVIRONMENT}
         fifos = {CONTAINERD: self._containerd_stderr.path if self._containerd_stderr else None}
         fifos[HAPROXY] = state.run(haproxy.OUTPUT)
 
         def child(name: str) -> ChildProcess:
-            is_containerd = name == CONTAINERD  # it takes none of our options, and neither does HAProxy
             return ChildProcess(
                 name,
-                runtime.argv if is_containerd else [] if name == HAPROXY else [*table[name], *options],
-                {**environment, "PATH": runtime.path} if is_containerd else environment,
+                self._command_line(name),
+                environment | variables.get(name, {}),
                 loop=loop,
                 spawner=spawner,
                 run_path=state.run,
                 wall=wall,
                 on_gone={API: self._on_api_exit, DATAPLANE: self._on_dataplane_exit}.get(name, self._on_child_exit),
                 stderr=fifos.get(name),
+                niceness=wireguard_go.NICENESS if name == WIREGUARD else None,
             )
 
         self._children = {name: child(name) for name in PROCESSES}
         self._haproxy_stderr: StderrForwarder | None = None
         self._haproxy = child(HAPROXY)
+        self._wireguard = child(WIREGUARD)
         self._container_shutdown_helper = child(CONTAINER_SHUTDOWN)
         self._api = ApiSockets(loop, self._children[API], state.run(TASKHOST_SOCKET))
         self._api.open(api_sockets)
         for signum in (signal.SIGTERM, signal.SIGINT):
             loop.on_signal(signum, lambda: self._stop(tasks=self._stop_tasks))
         loop.on_signal(signal.SIGCHLD, self._reap)
+
+    def _command_line(self, name: str) -> list[str]:
+        if name == CONTAINERD:
+            return list(self._runtime.argv)
+        if name == HAPROXY:
+            return haproxy.command_line(self._state.run(haproxy.CONFIG), os.environ)
+        if name == WIREGUARD:
+            return wireguard_go.command_line(self._state.run(wireguard_go.DEVICE_FILE), os.environ)
+        node = self._state.node
+        options = ["--state-dir", self._state.path, "--addr", str(node["addr"]), "--data-addr", str(node["data_addr"])]
+        if name in _USE_DATA_ADDRESS and node.get("mesh_addr"):
+            options += ["--mesh-addr", str(node["mesh_addr"])]
+        return [*self._commands[name], *options]
 
     def start(self) -> None:
         """Adopt what an earlier supervisor left running, and start the rest."""
@@ -206,14 +225,15 @@ class Supervisor:
             elif name == WORKER and is_listening(self._state.run(NODE_SOCKET)):
                 self._readiness.on_worker_ready()  # it reported readiness to the previous supervisor
 
-        self._haproxy.set_command(haproxy.command_line(self._state.run(haproxy.CONFIG), os.environ))
         self._haproxy.adopt(any_command=False)
         self._sync_haproxy()
+        self._wireguard.adopt(any_command=True)
+        self._sync_wireguard()
         self._api.watch()
 
     def _sync_haproxy(self) -> None:
         """Start, restart or stop HAProxy to match its configuration file."""
-        argv = haproxy.command_line(self._state.run(haproxy.CONFIG), os.environ)
+        argv = self._command_line(HAPROXY)
         if not argv:
             self._haproxy.stop()
             return
@@ -221,6 +241,14 @@ class Supervisor:
             self._haproxy_stderr = open_forwarder(self._loop, self._state.run(haproxy.OUTPUT), haproxy.NOISE_MARKERS)
         self._haproxy.set_command(argv)
         self._haproxy.ensure_running()
+
+    def _sync_wireguard(self) -> None:
+        """Start or stop wireguard-go, as the worker has asked. One that is running is never restarted."""
+        if not os.path.exists(self._state.run(wireguard_go.DEVICE_FILE)):
+            self._wireguard.stop()
+        elif not self._wireguard.alive and (argv := self._command_line(WIREGUARD)):
+            self._wireguard.set_command(argv)
+            self._wireguard.ensure_running()
 
     def _inherit_sockets(self) -> bool:
         """Take over the sockets of a supervisor that was stopped, and return whether there were any."""
@@ -297,17 +325,9 @@ class Supervisor:
                 # A task may have exited in this loop iteration, before its SIGCHLD was handled.
                 self._reap()
                 request.respond_ok(exits=self._orphans.find(pids))
-            case "set_role":
+            case "set_role" | "set_mesh_addr" | "sync_haproxy" | "sync_wireguard" | "restart":
                 self._reject_if_stopping()
-                self._set_role(manager=request.get_bool("manager"))
-                request.respond_ok()
-            case "sync_haproxy":
-                self._reject_if_stopping()
-                self._sync_haproxy()
-                request.respond_ok()
-            case "restart":
-                self._reject_if_stopping()
-                self._restart(request.get_str("process"))
+                self._change_children(request)
                 request.respond_ok()
             case "switch" | "exit_for_restart":
                 self._stop_for_restart(request)
@@ -318,8 +338,22 @@ class Supervisor:
             case _:
                 raise RequestError("invalid", f"unknown supervisor operation {request.op!r}")
 
+    def _change_children(self, request: Request) -> None:
+        match request.op:
+            case "set_role":
+                self._set_role(manager=request.get_bool("manager"))
+            case "set_mesh_addr":
+                self._set_mesh_addr(request.get_str("address", longest=64) if request.has("address") else "")
+            case "sync_haproxy":
+                self._sync_haproxy()
+            case "sync_wireguard":
+                self._sync_wireguard()
+            case "restart":
+                self._restart(request.get_str("process"))
+
     def _status(self) -> dict[str, object]:
-        children = self._children | ({} if self._haproxy.state == STOPPED else {HAPROXY: self._haproxy})
+        optional = (self._haproxy, self._wireguard)
+        children = self._children | {child.name: child for child in optional if child.state != STOPPED}
         return {
             "pid": os.getpid(),
             "boot_id": self._state.node["boot_id"],
@@ -359,15 +393,27 @@ class Supervisor:
         return self._installation.daemon_of(release)
 
     def _set_role(self, *, manager: bool) -> None:
-        if manager != self._state.node["manager"]:
-            try:
-                self._state.write_node({**self._state.node, "manager": manager})
-            except OSError as error:
-                raise RequestError("failed", f"cannot write node.json: {str(error.strerror).lower()}") from error
+        self._update_node_file("manager", manager)
         if manager:
             self._children[MANAGER].ensure_running()
         else:
             self._children[MANAGER].stop()
+
+    def _set_mesh_addr(self, address: str) -> None:
+        """Set the data address to a mesh address, or back if it is empty, and restart the processes that use it."""
+        if address and address_family(address) is None:
+            raise RequestError("invalid", f"{address!r} is not an IP address")
+        self._update_node_file("mesh_addr", address)
+        for name in _USE_DATA_ADDRESS:
+            self._children[name].set_command(self._command_line(name))
+
+    def _update_node_file(self, key: str, value: object) -> None:
+        if value == self._state.node.get(key):
+            return
+        try:
+            self._state.write_node({**self._state.node, key: value})
+        except OSError as error:
+            raise RequestError("failed", f"cannot write node.json: {str(error.strerror).lower()}") from error
 
     def _restart(self, name: str) -> None:
         child = self._children.get(name)
@@ -386,7 +432,7 @@ class Supervisor:
 
     def _reap(self) -> None:
         """Reap every child that has exited: ours, and orphans whose exits a task host may ask for."""
-        children = (*self._children.values(), self._haproxy, self._container_shutdown_helper)
+        children = (*self._children.values(), self._haproxy, self._wireguard, self._container_shutdown_helper)
         ours = {child.pid: child for child in children if child.alive}
         while True:
             try:
@@ -415,6 +461,7 @@ class Supervisor:
             notify("STOPPING=1")
         log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"), "info")
         self._api.release(for_good=tasks)
+        self._wireguard.disable_restart()  # it serves the tasks until they have stopped and its device is deleted
         if tasks:
             self._haproxy.stop()
         else:

@@ -55,13 +55,15 @@ class DataPlaneSettings:
     """The data plane's command-line settings.
 
     Attributes:
-        data_address: the address on which published ports and DNS are served.
+        data_address: the address on which DNS and the tasks' ports are served.
+        public_address: the address for clients outside the swarm. It differs from `data_address` only on a mesh.
         dns_ports: ports to try for DNS, in order; 0 picks any free port.
         resolv_conf: lists the upstream servers for tasks' external DNS queries.
     """
 
     state_dir: Path
     data_address: str
+    public_address: str
     dns_ports: tuple[int, ...]
     log_level: str
     resolv_conf: Path = RESOLV_CONF
@@ -110,7 +112,8 @@ def parse_args(argv: Sequence[str] | None) -> DataPlaneSettings:
     port = options.get("--dns-port")
     return DataPlaneSettings(
         state_dir=Path(options["--state-dir"]),
-        data_address=_parse_address(options["--data-addr"]),
+        data_address=_parse_address(options["--mesh-addr"] or options["--data-addr"]),
+        public_address=_parse_address(options["--data-addr"]),
         dns_ports=DNS_PORTS if port is None else (_parse_port(port),),
         log_level=options.get("--log-level", "info"),
         resolv_conf=Path(options.get("--resolv-conf", RESOLV_CONF)),
@@ -190,7 +193,8 @@ async def serve(settings: DataPlaneSettings, *, clock: Clock) -> None:
         plane = DataPlane(
             directory=settings.directory,
             data_address=settings.data_address,
-            published_on=default_publish_addresses(settings.state_dir, settings.data_address),
+            public_address=settings.public_address,
+            published_on=default_publish_addresses(settings.state_dir, settings.public_address),
             dns_ports=settings.dns_ports,
             clock=clock,
             sockets=stack.enter_context(open_socket_provider(settings, clock)),

@@ -105,6 +105,7 @@ class DataPlane:
         rng: a source of unpredictable random numbers.
         resolv_conf: lists the host's upstream DNS servers.
         on_message: called with each message for the worker. It must only queue the message.
+        public_address: for a published port that cannot be bound on all addresses; empty means the data address.
     """
 
     def __init__(
@@ -121,6 +122,7 @@ class DataPlane:
         rng: random.Random,
         resolv_conf: Path,
         on_message: Callable[[ToWorker], None],
+        public_address: str = "",
     ) -> None:
         self._path = directory / "endpoints.msgpack"
         self._data_address = data_address
@@ -151,7 +153,7 @@ class DataPlane:
         self._listeners = ListenerManager(
             clock=clock,
             sockets=sockets,
-            data_address=data_address,
+            data_address=public_address or data_address,
             balancer=balancer,
             vips=self._vips,
             wanted=self._desired_listeners,

@@ -43,12 +43,14 @@ class PortPool:
         rng: random.Random,
         ephemeral: range,
         published_on: str = "",
+        public_address: str = "",
         namespace: str = "swarmpy",
     ) -> None:
         """
         Args:
             address: the node's data address, where tasks are reached.
             published_on: the default address for host-mode ports; empty means the data address.
+            public_address: for a host-mode port that cannot be bound on all addresses; empty means the data address.
             ephemeral: the kernel's ephemeral port range (`ip_local_port_range`), which the pool avoids.
             namespace: the name prefix of the sockets that claim blocks.
 
@@ -57,6 +59,7 @@ class PortPool:
         """
         self._address = address
         self._published_on = published_on or address
+        self._public_address = public_address or address
         self._clock = clock
         self._namespace = namespace
         free = [b for b in _blocks() if b.stop <= ephemeral.start or ephemeral.stop <= b.start] or _blocks()
@@ -134,7 +137,7 @@ class PortPool:
         if port.mode is not PublishMode.HOST:
             return ("",)
         first = port.address or self._published_on
-        return (first, self._address) if first == WILDCARD_ADDRESS and not port.address else (first,)
+        return (first, self._public_address) if first == WILDCARD_ADDRESS and not port.address else (first,)
 
     def _reserve(self, port: ServicePort, number: int) -> HostPort:
         *preferred, last = self._addresses(port)

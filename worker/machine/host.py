@@ -15,7 +15,10 @@ HOSTNAME_VARIABLE = "SWARMPY_HOSTNAME"
 
 @dataclass(frozen=True)
 class NodeEnvironment:
-    """This node's paths and addresses. `addr` is the node's own address; tasks and ports are reached at `data_addr`."""
+    """This node's paths and addresses. `addr` is the node's own address; tasks and ports are reached at `data_addr`.
+
+    On a mesh, `data_addr` is the node's mesh address, and `underlay_addr` is the data address that it replaces.
+    """
 
     state_dir: Path
     addr: str
@@ -23,6 +26,16 @@ class NodeEnvironment:
     hostname: str
     boot_id: str
     feature_level: int = features.LEVEL
+    underlay_addr: str = ""
+
+    @property
+    def is_on_mesh(self) -> bool:
+        return bool(self.underlay_addr)
+
+    @property
+    def public_addr(self) -> str:
+        """swarmpyd's `--data-addr`, at which clients outside the swarm reach this node."""
+        return self.underlay_addr or self.data_addr
 
     @property
     def node_socket(self) -> Path:
@@ -33,9 +46,8 @@ class NodeEnvironment:
         return self.state_dir / "run" / "control.sock"
 
 
-def detect_node_environment(state_dir: Path, addr: str, data_addr: str) -> NodeEnvironment:
+def detect_node_environment(state_dir: Path, addr: str, data_addr: str, mesh_addr: str = "") -> NodeEnvironment:
     """Return this process's host environment. `SWARMPY_HOSTNAME` overrides the hostname on a shared machine."""
     hostname = os.environ.get(HOSTNAME_VARIABLE) or socket.gethostname()
-    return NodeEnvironment(
-        state_dir, addr, data_addr, hostname, proc.boot_id(), features.read_feature_level(os.environ)
-    )
+    level, underlay_addr = features.read_feature_level(os.environ), data_addr if mesh_addr else ""
+    return NodeEnvironment(state_dir, addr, mesh_addr or data_addr, hostname, proc.boot_id(), level, underlay_addr)

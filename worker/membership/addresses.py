@@ -38,10 +38,10 @@ def control_addresses(addresses: AddressOptions, node_env: NodeEnvironment) -> t
 
 def check_data_path(addresses: AddressOptions, node_env: NodeEnvironment) -> None:
     """Raise FAILED_PRECONDITION if the data path address differs from the one swarmpyd was started with."""
-    if addresses.data_path and addresses.data_path != node_env.data_addr:
+    if addresses.data_path and addresses.data_path != node_env.public_addr:
         raise precondition(
-            f"the data path address must match the one swarmpyd was started with ({node_env.data_addr}); to change it, "
-            f"start swarmpyd with --data-addr {addresses.data_path}"
+            f"the data path address must match the one swarmpyd was started with ({node_env.public_addr}); to change "
+            f"it, start swarmpyd with --data-addr {addresses.data_path}"
         )
 
 
