@@ -655,3 +655,35 @@ async def test_unreadable_counters_are_unknown_rather_than_zero(rig):
         assert await rig.controller.take_traffic() is None
     finally:
         moved.rename(socket)
+
+
+@pytest.mark.needs("root")
+@pytest.mark.parametrize("sticky", [False, True])
+async def test_only_unanswered_idempotent_requests_to_an_unreachable_node_are_retried(rig, app, sticky):
+    await rig.set_routes(plain(sticky=sticky))
+    url, far = f"http://{LOCALHOST}:{rig.http_port}", replace(backend("one", app.port), node_id="far")
+    await rig.set_backends(far)
+    async with App("two").serve() as other, aiohttp.ClientSession(headers={"Host": HOST}) as client:
+        other.release.set()
+        async with client.get(url) as first:  # its connection to the task is pooled
+            cookie = {"Cookie": first.headers.get("set-cookie", "").partition(";")[0]}
+
+        async def hold(method):
+            app.holding.clear()
+            request = asyncio.ensure_future(client.request(method, f"{url}/hold", headers=cookie))
+            await app.holding.wait()
+            return request
+
+        get, post, tunnel = await hold("GET"), await hold("POST"), await client.ws_connect(f"{url}/ws")
+        await rig.set_backends(far, backend("two", other.port))
+        rig.controller.set_unreachable_nodes(frozenset({"far"}))
+        try:
+            assert (await (await get).json())["task"] == "two"
+            assert (await seen_by_task(rig, HOST, "/", f"Cookie: {cookie['Cookie']}"))["task"] == "two"
+        finally:
+            rig.controller.set_unreachable_nodes(frozenset())
+            app.release.set()
+        assert (await (await post).json())["task"] == "one"
+        await tunnel.send_str("still open")
+        assert await tunnel.receive_str() == "still open"
+        await tunnel.close()

@@ -92,6 +92,9 @@ class FakeBalancer:
         self.calls.append(f"remove {service_id}")
         self.backends.pop(service_id, None)
 
+    def resend_requests(self, task_ids: frozenset[str]) -> None:
+        self.calls.append(f"resend {sorted(task_ids)}")
+
     def busy(self) -> frozenset[str]:
         return self.busy_tasks
 

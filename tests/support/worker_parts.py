@@ -59,11 +59,15 @@ class FakeDataPlane:
             dns_address="127.0.0.1", dns_port=5354, vip_prefix="127.64", cluster_id="c", revision=revision
         )
         self.updates: list[bytes] = []
+        self.unreachable: list[frozenset[str]] = []
         self.event_queue: asyncio.Queue[Event | None] = asyncio.Queue()
 
     async def send_endpoints(self, payload: bytes) -> None:
         self.updates.append(payload)
         self.event_queue.put_nowait(Applied(revision=len(self.updates)))
+
+    async def send_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        self.unreachable.append(node_ids)
 
     async def counters(self) -> Counters:
         return Counters(dns={}, balancer=(), loop_lag_max_s=0.0, loop_lag_total_s=0.0, rss_bytes=0)

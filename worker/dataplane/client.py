@@ -29,6 +29,7 @@ from swarmpy.worker.dataplane.protocol import (
     ToDataPlane,
     ToWorker,
     TrafficCounts,
+    UnreachableNodes,
     VersionTraffic,
     encode,
     worker_decoder,
@@ -94,6 +95,14 @@ class DataPlaneClient:
             SwarmError: UNAVAILABLE if the connection is lost. Reconnect and send a complete update.
         """
         await self._send(Endpoints(payload=payload))
+
+    async def send_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Replace the set of nodes whose tasks the data plane avoids.
+
+        Raises:
+            SwarmError: UNAVAILABLE if the connection is lost.
+        """
+        await self._send(UnreachableNodes(node_ids=node_ids))
 
     async def counters(self, *, timeout_s: float = 5.0) -> Counters:
         """Return the data plane's counters. Another task must be iterating `events()`.

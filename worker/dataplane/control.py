@@ -35,6 +35,7 @@ from swarmpy.worker.dataplane.protocol import (
     ToDataPlane,
     ToWorker,
     TrafficCounts,
+    UnreachableNodes,
     VersionTraffic,
     data_plane_decoder,
     encode,
@@ -50,6 +51,8 @@ class ControlHandler(Protocol):
     def configure(self, message: Configure) -> None: ...
 
     def apply(self, update: EndpointsUpdate) -> None: ...
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None: ...
 
     def hello(self) -> Hello: ...
 
@@ -186,6 +189,8 @@ class _ControlConnection(asyncio.Protocol):
             case Endpoints(payload=payload):
                 self._handler.apply(_decode_update(payload))
                 self._report_applied()
+            case UnreachableNodes(node_ids=node_ids):
+                self._handler.set_unreachable_nodes(node_ids)
             case GetCounters():
                 self.send(self._handler.counters())
             case TakeTraffic():

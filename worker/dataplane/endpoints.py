@@ -12,6 +12,7 @@ from typing import Final
 
 from swarmpy.model.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.neighbours import NO_NEIGHBOUR_CHANGES, NeighbourChanges, NeighbourTable
+from swarmpy.worker.dataplane.reachability import avoided_backends
 
 _ORDER: Final = attrgetter("slot", "task_id")
 
@@ -45,10 +46,14 @@ class EndpointDiff:
 
 
 class EndpointTable:
-    """Services by ID, their backends (ordered by slot, then task ID), and tasks' network attachments."""
+    """Services by ID, their backends (ordered by slot, then task ID), and tasks' network attachments.
+
+    `unreachable_nodes` is this node's own observation. It is not part of the rows, the revision or a snapshot.
+    """
 
     def __init__(self) -> None:
         self.revision = 0
+        self.unreachable_nodes: frozenset[str] = frozenset()
         self.neighbours = NeighbourTable()
         self._services: dict[str, ServiceEndpoint] = {}
         self._backends: dict[str, Backend] = {}
@@ -61,18 +66,37 @@ class EndpointTable:
     def backends(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends that get a service's traffic, ordered by slot; () if there are none.
 
-        Those on nodes that are down are left out, unless no other one is ready.
+        Those that are `avoided` are left out. So are those on nodes that are down, unless no other one is ready.
         """
-        serving = [backend for backend in self._by_service.get(service_id, ()) if not backend.standby]
-        up = [backend for backend in serving if not backend.node_is_down]
-        return tuple(serving if all(backend.starting for backend in up) else up)
+        return _serving(self._reachable(service_id))
+
+    def members(self, service_id: str) -> tuple[Backend, ...]:
+        """Return the backends that a service would have if this node could reach all others."""
+        return _serving(self._by_service.get(service_id, ()))
+
+    def avoided(self, service_id: str) -> Sequence[Backend]:
+        """Return a service's backends that get no traffic from this node, because it cannot reach theirs."""
+        if not self.unreachable_nodes:
+            return ()
+        return avoided_backends(self._by_service.get(service_id, ()), self.unreachable_nodes, self.neighbours.rows)
+
+    def _reachable(self, service_id: str) -> Sequence[Backend]:
+        backends = self._by_service.get(service_id, ())
+        avoided = {backend.task_id for backend in self.avoided(service_id)}
+        return [backend for backend in backends if backend.task_id not in avoided] if avoided else backends
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> EndpointDiff:
+        """Replace the set of nodes that this node cannot reach, and return the diff."""
+        changed_nodes, self.unreachable_nodes = node_ids ^ self.unreachable_nodes, node_ids
+        touched = {backend.service_id for backend in self._backends.values() if backend.node_id in changed_nodes}
+        return EndpointDiff(changed=frozenset(touched & self._services.keys()))
 
     def is_backend(self, task_id: str) -> bool:
         return task_id in self._backends
 
     def canaries(self, service_id: str) -> tuple[Backend, ...]:
-        """Return a service's canaries, including those on standby."""
-        return tuple(backend for backend in self._by_service.get(service_id, ()) if backend.canary)
+        """Return a service's canaries, including those on standby but not those that are `avoided`."""
+        return tuple(backend for backend in self._reachable(service_id) if backend.canary)
 
     def ready(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends of a service that are not starting."""
@@ -150,3 +174,9 @@ class EndpointTable:
         self.revision = update.revision
         self._services, self._backends, self._by_service = services, backends, by_service
         return change
+
+
+def _serving(backends: Sequence[Backend]) -> tuple[Backend, ...]:
+    serving = [backend for backend in backends if not backend.standby]
+    up = [backend for backend in serving if not backend.node_is_down]
+    return tuple(serving if all(backend.starting for backend in up) else up)

@@ -27,7 +27,7 @@ from swarmpy.worker.dataplane.dns.resolvers import HostDnsServers
 from swarmpy.worker.dataplane.dns.server import DnsServer
 from swarmpy.worker.dataplane.dns.task_manager import NetworkNamespaceAccess, TaskDnsManager
 from swarmpy.worker.dataplane.dns.zone import Zone
-from swarmpy.worker.dataplane.endpoints import EndpointTable
+from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.dataplane.listeners import ListenerManager, ListenerRegistry, ListenerSpecs, desired_listeners
 from swarmpy.worker.dataplane.protocol import (
     Applied,
@@ -58,6 +58,8 @@ LAG_PERIOD_S: Final = 1.0
 
 class DataPlaneBalancer(ListenerRegistry, BackendRegistry, Protocol):
     """The load balancer interface that the data plane uses (see `swarmpy.worker.dataplane.proxy`)."""
+
+    def resend_requests(self, task_ids: frozenset[str]) -> None: ...
 
     def busy(self) -> frozenset[str]: ...
 
@@ -224,7 +226,11 @@ class DataPlane:
             await self._dns.close()
 
     def configure(self, message: Configure) -> None:
-        """Set the node and cluster IDs. If the cluster ID changed, drop all endpoints."""
+        """Set the node and cluster IDs. If the cluster ID changed, drop all endpoints.
+
+        The previous worker's unreachable nodes are forgotten, because the new one may never mention them.
+        """
+        self.set_unreachable_nodes(frozenset())
         if message.cluster_id != self._cluster_id:
             if self._cluster_id:
                 log.warning("endpoints_dropped_for_new_cluster", was=self._cluster_id)
@@ -239,6 +245,10 @@ class DataPlane:
         """Apply an endpoints update. Stale updates are ignored."""
         if self._update(update):
             self._store.changed()
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Avoid the tasks on these nodes. This is never saved."""
+        self._apply_change(self._table.set_unreachable_nodes(node_ids))
 
     def update_task_dns(self, message: TaskNamespace | Tasks | TaskGone) -> None:
         """Start or stop serving DNS in task namespaces. Each namespace to serve is acknowledged with `TaskServed`."""
@@ -260,6 +270,7 @@ class DataPlane:
         return Hello(
             counts_traffic=True,
             counts_versions=True,
+            avoids_nodes=True,
             dns_address=self._data_address,
             dns_port=self._dns.port,
             vip_prefix=self._zone.vip_prefix,
@@ -297,6 +308,10 @@ class DataPlane:
         if change is None:
             log.warning("stale_endpoints_update_ignored", revision=update.revision, applied=self._table.revision)
             return False
+        self._apply_change(change)
+        return True
+
+    def _apply_change(self, change: EndpointDiff) -> None:
         if change:
             tokens = self._zone.apply(change)
             self._dns.drop(tokens)
@@ -306,12 +321,13 @@ class DataPlane:
                 {s: self._table.services[s] for s in change.changed},
                 {s: self._table.backends(s) for s in change.changed},
             )
+            if avoided := frozenset(one.task_id for s in change.changed for one in self._table.avoided(s)):
+                self._balancer.resend_requests(avoided)
             for service_id in change.removed:
                 self._balancer.remove_service(service_id)
             self._vips.forget(change.removed)
             if change.redefined or change.removed or self._vips.depends_on(change.changed):
                 self._listeners.changed()
-        return True
 
     def _desired_listeners(self) -> ListenerSpecs:
         of_services = desired_listeners(

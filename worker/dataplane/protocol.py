@@ -44,6 +44,12 @@ class Endpoints(Message, frozen=True):
     payload: bytes
 
 
+class UnreachableNodes(Message, frozen=True):
+    """All nodes that the worker cannot reach. Sent only if `Hello.avoids_nodes` is set. `Configure` clears them."""
+
+    node_ids: frozenset[str]
+
+
 class GetCounters(Message, frozen=True):
     """Requests a `Counters` message."""
 
@@ -131,8 +137,8 @@ class Hello(Message, frozen=True):
     All current `PortProblem`s follow it, so the worker should discard earlier ones.
 
     `dns_port` is 0 and `vip_prefix` (such as "127.93") is empty until the node has acquired them. `revision` is the
-    last applied revision, or 0. Revisions are comparable only within one `cluster_id`. `counts_traffic` and
-    `counts_versions` are false for a data plane of an older release, which keeps running while its worker is upgraded.
+    last applied revision, or 0. Revisions are comparable only within one `cluster_id`. The flags are false for a
+    data plane of an older release, which keeps running while its worker is upgraded.
     """
 
     dns_address: str
@@ -142,6 +148,7 @@ class Hello(Message, frozen=True):
     revision: int
     counts_traffic: bool = False
     counts_versions: bool = False
+    avoids_nodes: bool = False
 
 
 class Applied(Message, frozen=True):
@@ -201,7 +208,17 @@ class VersionTraffic(Message, frozen=True):
     rows: tuple[VersionCounts, ...]
 
 
-ToDataPlane = Configure | Endpoints | GetCounters | TakeTraffic | TakeVersionCounts | TaskNamespace | Tasks | TaskGone
+ToDataPlane = (
+    Configure
+    | Endpoints
+    | UnreachableNodes
+    | GetCounters
+    | TakeTraffic
+    | TakeVersionCounts
+    | TaskNamespace
+    | Tasks
+    | TaskGone
+)
 ToWorker = (
     Hello | Applied | PortProblem | PortCleared | ClientWaiting | Counters | TrafficCounts | VersionTraffic | TaskServed
 )

@@ -18,13 +18,14 @@ from swarmpy.files import write_atomic
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.stats_report import RouteSample, Traffic
 from swarmpy.model.version_counts import VersionCounts
-from swarmpy.worker.dataplane.endpoints import EndpointTable
+from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.maps import build_table
 from swarmpy.worker.edge.plan import Contents, Server, desired_contents, plan_commands
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
+from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
 from swarmpy.worker.edge.traffic import RouteTraffic, route_counts_between, traffic_between
 from swarmpy.worker.edge.versions import ResponseCounts, VersionCounter
@@ -75,7 +76,7 @@ class EdgeController:
         self._table = build_table(self._state or EMPTY)
         self._endpoints = EndpointTable()
         self._has_endpoints = False
-        self._unreachable: frozenset[tuple[str, int]] = frozenset()
+        self._unresponsive: frozenset[tuple[str, int]] = frozenset()
         self._on_applied: Callable[[], None] | None = None
         self._contents: Contents | None = None  # None: it must be read from HAProxy
         self._is_stale = True
@@ -111,15 +112,25 @@ class EdgeController:
 
     def apply_update(self, update: EndpointsUpdate) -> None:
         """Accept an update of the endpoints. `applied` advances once it is in effect."""
-        change = self._endpoints.apply(update)
-        touched = change.changed | change.removed if change is not None else frozenset()
-        self._is_stale |= update.complete or any(r.service_id in touched for r in self._table.routes.values())
+        self._is_stale |= update.complete
         self._has_endpoints |= update.complete
+        self._apply_change(self._endpoints.apply(update) or EndpointDiff())
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Avoid the tasks on these nodes, and retry elsewhere the requests that wait for them."""
+        self._apply_change(self._endpoints.set_unreachable_nodes(node_ids))
+
+    def _apply_change(self, change: EndpointDiff) -> None:
+        touched = change.changed | change.removed
+        self._is_stale |= any(route.service_id in touched for route in self._table.routes.values())
         self._wake.set()
 
-    def set_unreachable(self, ports: frozenset[tuple[str, int]]) -> None:
-        """Set the addresses and ports of the tasks on lost nodes, which get neither requests nor retries."""
-        self._unreachable, self._is_stale = ports, True
+    def set_unresponsive(self, ports: frozenset[tuple[str, int]]) -> None:
+        """Set the addresses and ports of the tasks on nodes that are down and that fail their probes.
+
+        They get neither requests nor retries, even if they are a route's last.
+        """
+        self._unresponsive, self._is_stale = ports, True
         self._wake.set()
 
     async def _read_stats(self) -> dict[Server, ServerStats] | None:
@@ -268,9 +279,11 @@ class EdgeController:
                 endpoints = EndpointTable()
                 endpoints.apply(await asyncio.to_thread(self._saved_endpoints))
             scaling_to_zero = {key for key, service in endpoints.services.items() if service.scales_to_zero}
-            desired = desired_contents(table, endpoints.backends, current, scaling_to_zero, self._unreachable)
+            desired = desired_contents(table, endpoints.backends, current, scaling_to_zero, self._unresponsive)
             await self._sync_certificates(state)  # first, because the maps make the health check pass
             await self._api.execute(plan_commands(current, desired))
+            if avoided := _newly_avoided(current, desired, endpoints):
+                await retry_stalled_requests(self._api, avoided)
             current, self._loaded = desired, state
         self._contents = current
         return current
@@ -330,3 +343,11 @@ class EdgeController:
             return [f"routes will not survive a reboot without managers: {error}"]
         self._saved = state
         return []
+
+
+def _newly_avoided(before: Contents, after: Contents, endpoints: EndpointTable) -> list[Server]:
+    """Return the servers that were just disabled because their node is unreachable."""
+    disabled = [server for server, on in before.servers.items() if on and not after.servers[server]]
+    service_ids = {server.service_id for server in disabled}
+    avoided = {backend.task_id for service_id in service_ids for backend in endpoints.avoided(service_id)}
+    return [server for server in disabled if server.task_id in avoided]

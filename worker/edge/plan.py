@@ -83,14 +83,14 @@ def desired_contents(
     backends: Callable[[str], Sequence[Backend]],
     current: Contents,
     scaling_to_zero: Container[str] = (),
-    unreachable: Container[tuple[str, int]] = (),
+    unresponsive: Container[tuple[str, int]] = (),
 ) -> Contents:
     """Return what HAProxy should contain. Servers that are no longer needed stay, disabled, to finish their requests.
 
     Args:
         backends: returns the backends of a service.
         scaling_to_zero: the IDs of the services that a waiting request wakes.
-        unreachable: the addresses and ports of tasks on lost nodes, on which no request may be retried.
+        unresponsive: the addresses and ports of tasks on lost nodes, on which no request may be retried.
     """
     slots = _assign_slots(table, current)
     servers = dict.fromkeys(current.servers, False)
@@ -99,7 +99,7 @@ def desired_contents(
         route = table.routes[route_id]
         ready = backends_for(backends(route.service_id), TargetPort(route.spec.port))
         targets = [(one, address) for one in ready if (address := backend_address(one, route.spec.port))]
-        targets = [(one, address) for one, address in targets if address not in unreachable]
+        targets = [(one, address) for one, address in targets if address not in unresponsive]
         for (one, address), weight in zip(targets, _weights([one for one, _ in targets]), strict=True):
             for grpc in (False, True):
                 server = Server(slot, grpc, route_id, route.service_id, one.task_id, *address, route.spec.backend_tls)
@@ -115,7 +115,7 @@ def desired_contents(
     # A request that is retrying a crashed task would fail at once in an empty backend. So a route's last servers stay
     # enabled until it has new ones; new requests wait in the frontend and do not reach them.
     last = (server for server, on in current.servers.items() if on and server.route_id in waiting)
-    servers.update((server, True) for server in last if (server.address, server.port) not in unreachable)
+    servers.update((server, True) for server in last if (server.address, server.port) not in unresponsive)
     slot_map = {route_id: str(slot) for route_id, slot in slots.items()}
     maps = {**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency, "sticky": sticky}
     return Contents(maps, servers, weights)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -18,6 +18,8 @@ MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's buff
 _WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|()-]+")
 _PEM_LINE: Final = re.compile(r"-----[A-Z ]+-----|[A-Za-z0-9+/=]+")
 _TABLE_ENTRY: Final = re.compile(r"\S+ key=(\S+) .*http_req_cnt=(\d+)")
+_STREAM_ROW: Final = re.compile(r"(0x[0-9a-f]+): .* be=(\S+) srv=(\S+) ")
+_RETRYABLE_METHODS: Final = ("0", "1", "2")  # HAProxy's numbers for OPTIONS, GET and HEAD
 _CONFIRMATIONS: Final = frozenset({"", "New server registered."})
 _SERVERS_ONLY: Final = ("4", "-1")
 _DISABLED_BY_COMMAND: Final = 1  # a bit of `srv_admin_state`
@@ -41,6 +43,13 @@ class ServerStats(NamedTuple):
     requests: int = 0
     retries: int = 0
     broken_off: int = 0
+
+
+class ServerConnection(NamedTuple):
+    """The addresses and ports of one of HAProxy's connections to a server."""
+
+    local: tuple[str, int]
+    peer: tuple[str, int]
 
 
 def format_command(command: Command) -> str:
@@ -96,6 +105,14 @@ class RuntimeApi:
         lines = await self._query(("show", "table", table))
         return {entry[1]: int(entry[2]) for line in lines if (entry := _TABLE_ENTRY.match(line))}
 
+    async def read_retryable_connections(self, servers: Collection[Server]) -> set[ServerConnection]:
+        """Return the connections to these servers whose request HAProxy would retry if the connection failed now."""
+        paths = {server.path for server in servers if not server.grpc}
+        rows = map(_STREAM_ROW.match, await self._query(("show", "sess")))
+        streams = [row[1] for row in rows if row and f"{row[2]}/{row[3]}" in paths]
+        lines = await self._query(*(("show", "sess", stream) for stream in streams))
+        return await asyncio.to_thread(parse_retryable_connections, lines)
+
     async def delete_servers(self, servers: Iterable[Server]) -> None:
         """Delete disabled servers. HAProxy keeps those that still have connections."""
         await self._query(*(("del", "server", server.path) for server in servers))
@@ -144,6 +161,33 @@ class RuntimeApi:
         if not output.endswith(b"\n"):
             raise SwarmError(Code.UNAVAILABLE, "HAProxy closed its control connection")
         return output.decode(errors="replace")
+
+
+def parse_retryable_connections(lines: Iterable[str]) -> set[ServerConnection]:
+    """Return the connections of the first attempts of idempotent requests without a response, from `show sess ID`.
+
+    The output is meant for debugging, and may change. A stream that is not understood is left out.
+    """
+    streams: list[dict[str, dict[str, str]]] = []  # the `key=value` fields of each line, by the line's first key
+    for line in lines:
+        fields = {key: value.rstrip(",") for key, _, value in (word.partition("=") for word in line.split())}
+        if not line.startswith(" "):
+            streams.append({})
+        elif streams and fields:
+            streams[-1].setdefault(next(iter(fields)), fields)
+    found = set()
+    for stream in streams:
+        flags, request = stream.get("flags", {}), stream.get("txn", {})
+        local, peer = (_parse_address(stream.get(name, {}).get("addr", "")) for name in ("backend", "server"))
+        is_unanswered = flags.get("conn_retries") == "0" and request.get("rsp.st") == "MSG_RPBEFORE"
+        if local and peer and is_unanswered and request.get("meth") in _RETRYABLE_METHODS:
+            found.add(ServerConnection(local, peer))
+    return found
+
+
+def _parse_address(text: str) -> tuple[str, int] | None:
+    address, _, port = text.rpartition(":")
+    return (address, int(port)) if port.isdecimal() else None
 
 
 def _parse_stats(lines: list[str]) -> dict[Server, ServerStats]:

@@ -33,6 +33,11 @@ class ImagePeers:
         self, client: ContainerdConnection, managers: ManagerConnection, identity: Callable[[], Identity | None]
     ) -> None:
         self._client, self._managers, self._identity = client, managers, identity
+        self._unreachable_nodes: frozenset[str] = frozenset()
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Have later fetches try these nodes last."""
+        self._unreachable_nodes = node_ids
 
     @asynccontextmanager
     async def open(self, image_id: str) -> AsyncIterator[PeerReader]:
@@ -45,6 +50,7 @@ class ImagePeers:
             return await stub.LocateImage(pb.LocateImageRequest(image_id=image_id), timeout=CALL_DEADLINE_S)
 
         location = await self._managers.request(locate)
+        location.sources.sort(key=lambda source: source.node_id in self._unreachable_nodes)
         async with AsyncExitStack() as stack:
             stubs: dict[str, Any] = {}
 

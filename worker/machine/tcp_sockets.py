@@ -15,12 +15,16 @@ from swarmpy.worker.machine.listening_ports import NETLINK_SOCK_DIAG, RESPONSE_T
 from swarmpy.worker.machine.netfilter.attributes import NLM_F_DUMP, NLMSG_DONE, NLMSG_ERROR, messages, netlink_request
 
 _SOCK_DESTROY: Final = 21
-_OPEN_STATES: Final = sum(1 << state for state in (1, 2, 4, 5, 8))
+_SYN_SENT: Final = 2
+_OPEN_STATES: Final = sum(1 << state for state in (1, _SYN_SENT, 4, 5, 8))
 """ESTABLISHED, SYN_SENT, FIN_WAIT1, FIN_WAIT2 and CLOSE_WAIT: the states in which a program can wait for its peer."""
 _REQUEST: Final = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, socket ID
 _ROW: Final = struct.Struct("!B3xHH16s16s28xI")  # inet_diag_msg: family, ports, addresses, inode
+_TIMER: Final = struct.Struct("=3xB48xI")  # inet_diag_msg: retransmissions, milliseconds until the next one
+_FIRST_SYN_TIMEOUT_S: Final = 1.0
 _SOCKET_ID: Final = slice(4, 52)
 _IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
+_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 _READ_BYTES: Final = 1 << 16
 
 
@@ -50,8 +54,14 @@ class TcpSockets:
 
     def connections(self) -> list[TcpConnection]:
         """Return the open connections that belong to a program."""
-        rows = (row for family in (socket.AF_INET, socket.AF_INET6) for row in self._dump(family))
+        rows = (row for family in _FAMILIES for row in self._dump(family, _OPEN_STATES))
         return [connection for connection in map(_decode, rows) if connection is not None]
+
+    def pending_connects(self, min_wait_s: float = 0.0) -> list[TcpConnection]:
+        """Return the connections whose SYN has had no response for at least `min_wait_s`, which must be below 1 s."""
+        rows = (row for family in _FAMILIES for row in self._dump(family, 1 << _SYN_SENT))
+        waiting = (row for row in rows if not min_wait_s or _has_waited(row, min_wait_s))
+        return [connection for connection in map(_decode, waiting) if connection is not None]
 
     def abort(self, connection: TcpConnection) -> None:
         """Close a connection. Its program gets ECONNABORTED, even from a call that is already blocked.
@@ -65,14 +75,19 @@ class TcpSockets:
         if number not in (0, errno.ENOENT, errno.ESTALE):  # the last two: it is closed already
             raise _abort_error(number)
 
-    def _dump(self, family: int) -> Iterator[bytes]:
-        request = _REQUEST.pack(family, socket.IPPROTO_TCP, _OPEN_STATES, b"")
+    def _dump(self, family: int, states: int) -> Iterator[bytes]:
+        request = _REQUEST.pack(family, socket.IPPROTO_TCP, states, b"")
         self._sock.send(netlink_request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, request, ack=False))
         while True:
             for header, body in messages(self._sock.recv(_READ_BYTES)):
                 if header.type in (NLMSG_DONE, NLMSG_ERROR):
                     return
                 yield body
+
+
+def _has_waited(row: bytes, wait_s: float) -> bool:
+    retransmissions, remaining_ms = _TIMER.unpack_from(row)
+    return bool(retransmissions or _FIRST_SYN_TIMEOUT_S - remaining_ms / 1000 >= wait_s)
 
 
 def _decode(row: bytes) -> TcpConnection | None:

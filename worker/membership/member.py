@@ -115,7 +115,7 @@ class ClusterComponents:
             node_env, self.endpoints, self._report_edge, clock, self.machine.haproxy_problem
         )
         if runtime.networks is not None:
-            runtime.networks.lost_tasks.subscribe(self.edge.set_unreachable)
+            runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)
         self._tunnels = TunnelRunner(
             lambda address: self.dial(address, PING_S), node_env.node_socket, self._report_tunnel
         )

@@ -36,6 +36,8 @@ from swarmpy.worker.network.view import TaskAddress
 
 PROBE_PORT: Final = 1
 """The port to probe on a task's network address. A closed port responds even if the program is overloaded."""
+MIN_CONNECT_WAIT_S: Final = 0.3
+"""A younger connect is not aborted. It may be a member's, to a peer that is back but still counts as unreachable."""
 _SYN_ACK: Final = 0x12
 T = TypeVar("T")
 
@@ -108,6 +110,18 @@ class KernelConnections:
         with _os_errors():
             return await asyncio.to_thread(self._reset, addresses)
 
+    async def redirect_connects(self, addresses: Collection[TaskAddress]) -> int:
+        """Rescue the tasks' pending connects to the addresses (see `pending_connects`), and return their number.
+
+        Raises:
+            SwarmError: the kernel's tables cannot be read, or it cannot abort sockets.
+        """
+        of_tasks = [namespace for namespace in self._namespaces if namespace is not _HOST]
+        with _os_errors():
+            return await asyncio.to_thread(
+                lambda: sum(count for _, count in _in_each(of_tasks, addresses, _redirect_connects))
+            )
+
     def _open_probes(
         self, addresses: Collection[TaskAddress], host_ports: Collection[TaskAddress]
     ) -> dict[TaskAddress, socket.socket]:
@@ -151,6 +165,25 @@ def _abort_sockets(addresses: Collection[TaskAddress]) -> int:
         for _, connection in found:
             sockets.abort(connection)
     return len(found)
+
+
+def _redirect_connects(addresses: Collection[TaskAddress]) -> int:
+    with TcpSockets() as sockets:
+        peers = {connection.peer[0] for connection in sockets.pending_connects()}
+        if not peers:
+            return 0
+        count = 0
+        if balanced := {IPv4Address(address.address) for address in addresses if address.vip in peers}:
+            with NetfilterSocket.open() as sock:
+                count = Conntrack(sock).delete_flows(
+                    "tcp", lambda flow: flow.is_unanswered and flow.backend in balanced and flow.backend != flow.address
+                )
+        by_peer = _by_peer(addresses)
+        for connection in sockets.pending_connects(MIN_CONNECT_WAIT_S):
+            if connection.peer in by_peer or (connection.peer[0], 0) in by_peer:
+                sockets.abort(connection)
+                count += 1
+    return count
 
 
 def _sockets_to(sockets: TcpSockets, addresses: Collection[TaskAddress]) -> list[tuple[TaskAddress, TcpConnection]]:

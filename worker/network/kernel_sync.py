@@ -65,7 +65,7 @@ class KernelNetworkSync:
         """Create the control loop.
 
         Args:
-            on_update: called after each update has reached `view`.
+            on_update: called after each change of `view`.
         """
         self._on_update = on_update
         self._data_address = data_address
@@ -95,6 +95,14 @@ class KernelNetworkSync:
     def apply_update(self, update: EndpointsUpdate) -> None:
         """Accept an update. `applied` advances once it is in effect, or immediately if no task is attached."""
         self._view.apply(update)
+        self._on_view_changed()
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Take the tasks on these nodes out of the VIPs that have others."""
+        self._view.set_unreachable_nodes(node_ids)
+        self._on_view_changed()
+
+    def _on_view_changed(self) -> None:
         self._on_update()
         if not self._records.rows:
             self._view.pop_changes()

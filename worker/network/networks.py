@@ -44,7 +44,8 @@ from swarmpy.worker.network.keys import NetworkKeySync
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.paths import NodeNetworkConfig, save_vxlan_port
 from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
-from swarmpy.worker.network.lost_tasks import LostTaskMonitor, TaskConnections
+from swarmpy.worker.network.lost_tasks import LostTaskMonitor
+from swarmpy.worker.network.pending_connects import PendingConnectSweeper
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
 from swarmpy.worker.network.snapshot import PrivatePort, VipUpdate
@@ -58,6 +59,7 @@ from swarmpy.worker.network.wiring import (
 )
 
 if TYPE_CHECKING:
+    from swarmpy.worker.network.connection_reset import KernelConnections
     from swarmpy.worker.network.host_network import HostNetwork
 
 HOST_RESOLV_CONF: Final = Path("/etc/resolv.conf")
@@ -119,7 +121,12 @@ class NodeNetworks:
         self._dnat_record_path = config.state_dir / "run" / FORWARDED_PORTS_FILE
         address = str(config.data_address)
         self.lost_tasks: LostTaskMonitor = LostTaskMonitor(lambda: self.kernel_sync.view, self._task_connections, clock)
-        self.kernel_sync = KernelNetworkSync(address, self._records, clock, self.lost_tasks.wake)
+        self.kernel_sync: KernelNetworkSync = KernelNetworkSync(address, self._records, clock, self._on_view_changed)
+        self._pending_connects = PendingConnectSweeper(
+            lambda: self.kernel_sync.view.avoided_addresses(),  # noqa: PLW0108  # the view is replaced
+            lambda addresses: self._task_connections().redirect_connects(addresses),
+            clock,
+        )
         self.keys = NetworkKeySync(self._thread, clock)
         self._respects_firewalls = respects_firewalls
         probe = partial(task_liveness.probe_ports, source=address, clock=clock)
@@ -149,10 +156,15 @@ class NodeNetworks:
             group.create_task(self.kernel_sync.run(self))
             group.create_task(self.keys.run())
             group.create_task(self.lost_tasks.run())
+            group.create_task(self._pending_connects.run())
             if self.publishing is not None:
                 group.create_task(self.publishing.run(self))
 
-    def _task_connections(self) -> TaskConnections:
+    def _on_view_changed(self) -> None:
+        self.lost_tasks.wake()
+        self._pending_connects.wake()
+
+    def _task_connections(self) -> KernelConnections:
         # Imported lazily, because it is needed only after a node has been lost.
         from swarmpy.worker.network.connection_reset import KernelConnections, LocalNamespace
 

@@ -24,7 +24,7 @@ from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import AppProtocol, EndpointsUpdate, PublishMode, ServicePort, TargetPort, backends_for
 from swarmpy.model.weights import weighted_cycle
-from swarmpy.worker.dataplane.endpoints import EndpointTable
+from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.network.task_liveness import BackendLivenessProber, PortAddress, ProbeFunction
 
@@ -114,8 +114,15 @@ class PortPublisher:
 
     def apply_update(self, update: EndpointsUpdate) -> None:
         """Accept an update. `applied` advances once it is in effect."""
-        change = self._table.apply(update)
-        for service_id in change.changed | change.removed if change is not None else ():
+        self._is_known = self._is_known or update.complete
+        self._apply_change(self._table.apply(update) or EndpointDiff())
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Avoid the tasks on these nodes. Their routes are drained like those of withdrawn tasks."""
+        self._apply_change(self._table.set_unreachable_nodes(node_ids))
+
+    def _apply_change(self, change: EndpointDiff) -> None:
+        for service_id in change.changed | change.removed:
             self._known[service_id] = service_routes(self._table, service_id, self._published_on)
             if not self._known[service_id]:
                 del self._known[service_id]
@@ -123,7 +130,6 @@ class PortPublisher:
             self._shares[service_id] = {one.task_id: one.canary_weight for one in backends if one.canary_weight}
             if not self._shares[service_id]:
                 del self._shares[service_id]
-        self._is_known = self._is_known or update.complete
         self._wake.set()
 
     def exclude(self, ports: frozenset[PortAddress]) -> None:

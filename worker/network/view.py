@@ -92,6 +92,18 @@ class NetworkView:
         self._refresh_tasks(change.moves.tasks)
         self._rebuild_vips(self._affected_services(change))
 
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Replace the set of nodes that this node cannot reach."""
+        self._rebuild_vips(self._table.set_unreachable_nodes(node_ids).changed)
+
+    def avoided_addresses(self) -> frozenset[TaskAddress]:
+        """Return the addresses of the tasks that get no new traffic, because their nodes are unreachable."""
+        table = self._table
+        if not table.unreachable_nodes:
+            return frozenset()
+        avoided = {backend.task_id for service_id in table.services for backend in table.avoided(service_id)}
+        return frozenset(one for one in self._addresses_on(table.unreachable_nodes) if one.task_id in avoided)
+
     def _update_nodes(self, update: EndpointsUpdate) -> None:
         nodes = {} if update.complete else {n: a for n, a in self._nodes.items() if n not in update.removed_nodes}
         nodes.update((row.node_id, row) for row in update.nodes)

@@ -73,9 +73,9 @@ class RouteUpdateForwarder:
         if self.controller is not None or update.routes:
             (self.controller or self._create_controller()).put(update)
 
-    def set_unreachable(self, ports: frozenset[tuple[str, int]]) -> None:
+    def set_unresponsive(self, ports: frozenset[tuple[str, int]]) -> None:
         if self.controller is not None:
-            self.controller.set_unreachable(ports)
+            self.controller.set_unresponsive(ports)
 
     def on_session_start(self) -> None:
         """Report that this node has routes, so that the leader sends an update even if it has none, or a problem."""

@@ -5,6 +5,8 @@ new session fetches them: the manager sends everything after the revision in the
 
 On nodes with task networks, the kernel tables receive the same updates, and a revision counts as applied only when it
 is active in both. A newly started worker then has no endpoints, so it reports revision 0 and receives them all.
+
+The nodes that this node cannot reach go to the same receivers. They have no revision, and need no manager.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ class DataPlaneConnection(Protocol):
     hello: Hello | None
 
     async def send_endpoints(self, payload: bytes) -> None: ...
+    async def send_unreachable_nodes(self, node_ids: frozenset[str]) -> None: ...
     async def counters(self) -> Counters: ...
     async def take_traffic(self) -> tuple[Traffic, ...]: ...
     async def take_version_counts(self) -> tuple[VersionCounts, ...]: ...
@@ -64,6 +67,9 @@ class KernelEndpointState(Protocol):
 
     def apply_update(self, update: EndpointsUpdate) -> None:
         """Start applying an update. `applied` advances once it is active, possibly immediately."""
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Start avoiding the tasks on exactly these nodes."""
 
 
 class PublishedPortForwarding(Protocol):
@@ -123,6 +129,8 @@ class EndpointUpdateForwarder:
         self._unconfirmed_problems: set[tuple[str, str, int]] = set()  # problems not repeated since the last hello
         self._publishing = publishing
         self._listeners: list[DataPlaneStateListener] = []
+        self._unreachable_nodes: frozenset[str] = frozenset()
+        self._unreachable_changed = asyncio.Event()
         for table in tables:
             table.reset(self._report_if_changed)
 
@@ -133,6 +141,7 @@ class EndpointUpdateForwarder:
         """Send updates to one more table. It starts at revision 0, so a new session fetches all endpoints."""
         self._tables = (*self._tables, table)
         table.reset(self._report_if_changed)
+        table.set_unreachable_nodes(self._unreachable_nodes)
         self.applied = self._combined_applied()
         self._notify_stale("a new table needs all endpoints")
 
@@ -163,6 +172,13 @@ class EndpointUpdateForwarder:
         else:
             self._queued_bytes += len(update)
             self._queue.put_nowait(update)
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Set the nodes that this node cannot reach. Their tasks get no new traffic on any path while others can."""
+        self._unreachable_nodes = node_ids
+        self._unreachable_changed.set()
+        for table in self._tables:
+            table.set_unreachable_nodes(node_ids)
 
     def on_session_start(self) -> None:
         """Drop queued updates. The manager resumes from the `applied` revision in the new session's hello."""
@@ -226,10 +242,13 @@ class EndpointUpdateForwarder:
         self._plane = plane
         self._on_connected(plane.hello)
         async with asyncio.TaskGroup() as group:
-            sender = group.create_task(self._send(plane))
+            senders = [group.create_task(self._send(plane))]
+            if plane.hello.avoids_nodes:
+                senders.append(group.create_task(self._send_unreachable_nodes(plane)))
             async for event in plane.events():
                 self._on_event(event)
-            sender.cancel()
+            for sender in senders:
+                sender.cancel()
 
     def _on_connected(self, hello: Hello) -> None:
         self._on_event(hello)
@@ -315,3 +334,12 @@ class EndpointUpdateForwarder:
                 await plane.send_endpoints(update)
             except SwarmError:
                 return  # the event stream ends too; reconnecting detects missed updates
+
+    async def _send_unreachable_nodes(self, plane: DataPlaneConnection) -> None:
+        while True:
+            self._unreachable_changed.clear()
+            try:
+                await plane.send_unreachable_nodes(self._unreachable_nodes)
+            except SwarmError:
+                return  # the event stream ends too, and the next connection starts with the current set
+            await self._unreachable_changed.wait()

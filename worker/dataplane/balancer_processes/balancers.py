@@ -114,6 +114,11 @@ class LoadBalancerGroup:
         for child in self._children:
             child.update(service_id, None)
 
+    def resend_requests(self, task_ids: frozenset[str]) -> None:
+        self._local.resend_requests(task_ids)
+        for child in self._children:
+            child.resend_requests(task_ids)
+
     async def listen(self, key: ListenKey, sock: socket.socket, service_id: str, port: ServicePort) -> None:
         await self._local.listen(key, sock, service_id, port)
 

@@ -86,6 +86,9 @@ class LoadBalancerSubprocess:
             withdrawn = {backend.task_id for backend in before} - {backend.task_id for backend in ready or ()}
             self._unconfirmed.update(dict.fromkeys(withdrawn, self._sent))
 
+    def resend_requests(self, task_ids: frozenset[str]) -> None:
+        self._channel.send(messages.ResendRequests(task_ids=task_ids))
+
     def busy(self) -> frozenset[str]:
         """Return the removed backends (task IDs) that still have connections in the child process.
 

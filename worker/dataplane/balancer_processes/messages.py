@@ -26,6 +26,12 @@ class Backends(Message, frozen=True):
     ready: tuple[Backend, ...] | None
 
 
+class ResendRequests(Message, frozen=True):
+    """Names withdrawn tasks that are unreachable; see `LoadBalancer.resend_requests`."""
+
+    task_ids: frozenset[str]
+
+
 class Client(Message, frozen=True):
     """A client connection to proxy. Its file descriptor is attached to the frame."""
 
@@ -85,5 +91,5 @@ class Stopped(Message, frozen=True):
     phase: ShutdownPhase
 
 
-ToChild = Backends | Client | Stop
+ToChild = Backends | ResendRequests | Client | Stop
 FromChild = Busy | Counts | Versions | Stopped

@@ -79,6 +79,8 @@ class _LoadBalancerSubprocessServer:
                     self._balancer.apply({}, {service_id: ready})
                 self._applied += 1
                 self._report_busy()
+            case messages.ResendRequests(task_ids=task_ids):
+                self._balancer.resend_requests(task_ids)
             case messages.Stop(phase=phase):
                 self._stop_requested[phase].set()
 

@@ -15,6 +15,9 @@ else to those that are not ready. Members of a cluster such as etcd become ready
 Stacks that share a network may each have a `db`, or a task `pg-1`. A task resolves such a name to its own stack's,
 and to nothing while its own `pg-1` is missing: a client that tries `pg-1,pg-2` would write to the wrong database.
 
+A task sees all tasks of its own service, also those that its node cannot reach. Such a query is peer discovery, and a
+member of a database that found only its side of a partition might start a second cluster.
+
 On node-local networks a container resolves by its name and aliases, optionally followed by the network name.
 """
 
@@ -48,9 +51,9 @@ Scope = frozenset[str]
 _REVERSE: Final = ("in-addr", "arpa")
 
 
-def make_view(zone: Zone, scope: Scope, stack: str = "") -> DnsView:
-    """Return the DNS view for a task of `stack` that is attached to the networks in `scope`."""
-    return NetworkScopedDnsView(zone, scope, stack) if scope else NoNetworkDnsView(zone, stack)
+def make_view(zone: Zone, scope: Scope, stack: str = "", service_id: str = "") -> DnsView:
+    """Return the DNS view for a task of this stack and service that is attached to the networks in `scope`."""
+    return NetworkScopedDnsView(zone, scope, stack, service_id) if scope else NoNetworkDnsView(zone, stack)
 
 
 class NoNetworkDnsView(HostDnsView):
@@ -76,12 +79,18 @@ class NoNetworkDnsView(HostDnsView):
 
 
 class NetworkScopedDnsView(DnsView):
-    """The DNS names that a task of `stack` sees when it is attached to the networks in `scope`."""
+    """The DNS names that a task of this stack and service sees when it is attached to the networks in `scope`."""
 
-    def __init__(self, zone: Zone, scope: Scope, stack: str) -> None:
+    def __init__(self, zone: Zone, scope: Scope, stack: str, service_id: str) -> None:
         super().__init__(zone)
         self._scope = scope
         self._stack = stack.lower()
+        self._service_id = service_id
+
+    def candidates(self, part: str, endpoint: ServiceEndpoint) -> tuple[Backend, ...]:
+        if part in ("", "tasks") and endpoint.service_id == self._service_id:
+            return self.zone.table.members(endpoint.service_id)
+        return super().candidates(part, endpoint)
 
     def find(self, labels: Labels) -> ResolvedName | DnsMissReason:
         if tuple(labels[-2:]) == _REVERSE:
@@ -282,7 +291,8 @@ class NetworkScopedDnsView(DnsView):
         networks = self._networks_named(labels[-1])
         if not networks or len(labels) < 2:
             return None
-        return NetworkScopedDnsView(self.zone, frozenset(networks), self._stack).service(".".join(labels[:-1]), tokens)
+        view = NetworkScopedDnsView(self.zone, frozenset(networks), self._stack, self._service_id)
+        return view.service(".".join(labels[:-1]), tokens)
 
     def _networks_named(self, name: str) -> list[str]:
         networks = self.zone.table.neighbours.networks

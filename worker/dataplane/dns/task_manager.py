@@ -4,7 +4,7 @@ The worker registers namespaces (`serve`, `erase`, `replace`). `run` opens socke
 namespaces that are gone, whether or not the worker reported it.
 
 Like those of published ports, the sockets outlive this process, so queries sent during a restart are answered by its
-successor. Tasks of one stack on the same networks share a response cache.
+successor. Tasks of one service on the same networks share a response cache.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ class _TaskScope(NamedTuple):
 
     networks: Scope
     stack: str
+    service_id: str
 
 
 @dataclass(slots=True)
@@ -284,7 +285,8 @@ class TaskDnsManager:
         known = [place.network_id for place in row.addresses] if row else []
         own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
         networks = frozenset((*namespace.networks, *known, *own))
-        return _TaskScope(networks, namespace.stack)
+        is_in_service = row is not None and row.service_id != row.task_id  # a standalone container is its own
+        return _TaskScope(networks, namespace.stack, row.service_id if row and is_in_service else "")
 
     def _rescope(self, running: _RunningTaskServer) -> None:
         scope = self._scope(running.namespace)
@@ -296,7 +298,7 @@ class TaskDnsManager:
     def _responders(self, scope: _TaskScope) -> DnsResponderPair:
         found = self._scopes.get(scope)
         if found is None:
-            view = make_view(self._zone, scope.networks, scope.stack)
+            view = make_view(self._zone, scope.networks, scope.stack, scope.service_id)
             found = DnsResponderPair(
                 Responder(view, max_bytes=MAX_UDP_BYTES, cache_bytes=0, recursive=True),
                 Responder(view, max_bytes=MAX_TCP_BYTES, cache_bytes=0, recursive=True),

@@ -6,6 +6,8 @@ canary.<service>      the addresses of the canaries, while there are any
 <slot>.<service>      the backend in that slot; <task id>.<service> also selects one task
 _<port>._tcp.<name>   SRV records for that port (by name or target number) of the name's tasks
 <short>.<stack>       the stack's service `<stack>_<short>`; can replace <service> anywhere above
+
+A name that stands for several tasks omits those that this node avoids as unreachable. A task's own name does not.
 """
 
 from __future__ import annotations
@@ -55,11 +57,14 @@ class DnsView(ABC):
 
     def candidates(self, part: str, endpoint: ServiceEndpoint) -> tuple[Backend, ...]:
         """Return the backends among which `<part>.<service>` selects."""
+        table, service_id = self.zone.table, endpoint.service_id
         if part == CANARY:
-            return self.zone.table.canaries(endpoint.service_id)
-        backends = self.zone.table.backends(endpoint.service_id)
+            return table.canaries(service_id)
+        if part in ("", "tasks"):
+            return table.backends(service_id)
+        backends = table.members(service_id)
         if is_task_id(part):  # the SRV records of canaries on standby point to these names
-            return backends + tuple(b for b in self.zone.table.canaries(endpoint.service_id) if b.standby)
+            return backends + tuple(b for b in (*table.canaries(service_id), *table.avoided(service_id)) if b.standby)
         return backends
 
     def find_in_zone(self, labels: Labels) -> ResolvedName | None:

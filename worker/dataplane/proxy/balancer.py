@@ -112,6 +112,13 @@ class LoadBalancer:
             pool.reject_waiting()
         self._forget_if_unused(service)
 
+    def resend_requests(self, task_ids: frozenset[str]) -> None:
+        """Send the requests that wait for these withdrawn, unreachable tasks to other backends, where that is safe."""
+        for connection in list(self._shared.connections):
+            member = connection.member
+            if member is not None and member.withdrawn and member.task_id in task_ids:
+                connection.on_unreachable()
+
     def busy(self) -> frozenset[str]:
         """Return the removed backends (task IDs) that still have connections or, for HTTP, requests in flight."""
         return self._busy.task_ids()

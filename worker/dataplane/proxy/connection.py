@@ -272,6 +272,9 @@ class ProxyConnection:
             self._drop_dial()
             self.dial()
 
+    def on_unreachable(self) -> None:
+        """Handle the loss of the withdrawn backend's node. A plain TCP connection stays, because it may recover."""
+
     def can_announce_close(self) -> bool:
         """Return whether a response can tell the client to disconnect (HTTP `Connection: close`)."""
         return False

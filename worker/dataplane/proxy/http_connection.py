@@ -269,6 +269,11 @@ class HttpConnection(TcpConnection):
         else:
             super().on_withdrawn()
 
+    def on_unreachable(self) -> None:
+        if self.upstream is not None and self.replay and not self.is_tunnel() and self._may_replay():
+            self.drop_upstream(reset=True)
+            self.dial()
+
     def can_announce_close(self) -> bool:
         return not self.is_tunnel()
 

@@ -114,6 +114,24 @@ async def test_update_reaches_dns_load_balancer_and_listeners(tmp_path: Path) ->
         assert hello in node.told or [m for m in node.told if isinstance(m, Hello)][-1].vip_prefix == prefix
 
 
+async def test_unreachable_node_is_avoided_until_the_worker_or_the_data_plane_restarts(tmp_path: Path) -> None:
+    far = task("t3", "web", (80, 40003), slot=3, address="127.0.0.3")
+    async with running(tmp_path) as node:
+        node.plane.configure(ME)
+        node.plane.apply(msgspec.structs.replace(WEB, backends=(*WEB.backends, far)))
+        await settle()
+        assert len(await node.ask("tasks.web.swarm")) == 2
+        node.plane.set_unreachable_nodes(frozenset({far.node_id}))
+        assert node.balancer.calls[-2:] == ["apply ['web'] ready ['t1', 't2']", "resend ['t3']"]
+        assert await node.ask("tasks.web.swarm") == [ADDRESS]
+        assert await node.ask("3.web.swarm") == [far.address]
+        node.plane.configure(ME)
+        assert far in node.balancer.backends["web"]
+        node.plane.set_unreachable_nodes(frozenset({far.node_id}))
+    async with running(tmp_path) as node:
+        assert far in node.balancer.backends["web"]
+
+
 async def test_dnat_port_of_a_task_gets_an_ipv6_listener(tmp_path: Path) -> None:
     """The kernel translates IPv4 alone; a port outlives the data plane as the task does, and goes with it."""
     led = (NodePort(transport="tcp", port=80), NodePort(transport="udp", port=53))

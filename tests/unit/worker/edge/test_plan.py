@@ -124,9 +124,9 @@ def test_a_routes_latency_is_weighted_by_its_tasks_new_responses():
 
 
 @pytest.mark.parametrize("is_withdrawn", [False, True])
-def test_a_routes_last_server_is_disabled_while_it_is_unreachable(is_withdrawn):
+def test_a_routes_last_server_is_disabled_while_it_is_unresponsive(is_withdrawn):
     table = table_of(SHOP)
     backends = [] if is_withdrawn else [Backend("a", "web", 1, "node", "10.0.0.1", (HostPort(80, 20000),))]
-    lost = desired_contents(table, lambda _: backends, contents(table, "a"), unreachable={("10.0.0.1", 20000)})
+    lost = desired_contents(table, lambda _: backends, contents(table, "a"), unresponsive={("10.0.0.1", 20000)})
     assert (set(lost.servers.values()), len(lost.maps["waiting"])) == ({False}, 1)
     assert set(contents(table, "a", current=lost).servers.values()) == {True}

@@ -174,6 +174,22 @@ async def test_table_is_updated_before_the_revision_is_reported() -> None:
         assert (rig.kernel.calls, rig.told[-1]) == (calls, (3, frozenset()))
 
 
+async def test_task_on_an_unreachable_node_is_drained_without_a_new_revision() -> None:
+    near = Backend("t2", "web", 2, "n2", HERE, (HostPort(target=80, port=20002),))
+    async with running() as rig:
+        await rig.take(update(1, 1, complete=True))
+        await rig.take(EndpointsUpdate(revision=2, backends=(near,)))
+        both = rig.kernel.ports
+        rig.kernel.open.add(way(1))
+        rig.publishing.set_unreachable_nodes(frozenset({"n1"}))
+        await settle()
+        assert rig.kernel.ports == {ENTRY: (PortAddress(HERE, 20002),)}
+        assert rig.told[-1] == (2, {"t1"})
+        rig.publishing.set_unreachable_nodes(frozenset())
+        await settle()
+        assert (rig.kernel.ports, rig.told[-1]) == (both, (2, frozenset()))
+
+
 async def test_port_held_by_another_program_is_excluded() -> None:
     async with running() as rig:
         rig.publishing.exclude(frozenset({ENTRY}))

@@ -203,3 +203,17 @@ def test_vip_uses_a_task_on_a_node_that_is_down_only_as_a_last_resort() -> None:
     assert view.vip("front", VIP) == Vip(VIP, (IPv4Address("10.0.1.11"),))
     view.apply(EndpointsUpdate(revision=7, removed_backends=("t1",)))
     assert view.vip("front", VIP) == Vip(VIP, (IPv4Address("10.0.1.12"),))
+
+
+def test_task_on_an_unreachable_node_leaves_its_vip_at_once() -> None:
+    view = NetworkView(HERE)
+    view.apply(msgspec.structs.replace(first(), backends=(backend(1), backend(2, THERE))))
+    view.pop_changes()
+    view.set_unreachable_nodes(frozenset({f"node-{THERE}"}))
+    assert view.vips(["front"]) == (Vip(VIP, (IPv4Address("10.0.1.11"),)),)
+    assert view.pop_changes().urgent
+    assert [(one.address, one.vip) for one in view.avoided_addresses()] == [("10.0.1.12", str(VIP))]
+    assert not view.pop_suspects(), "its established connections may recover"
+    view.apply(EndpointsUpdate(revision=6, removed_backends=("t1",)))
+    assert view.vips(["front"]) == (Vip(VIP, (IPv4Address("10.0.1.12"),)),)
+    assert not view.avoided_addresses()

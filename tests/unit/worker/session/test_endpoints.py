@@ -5,6 +5,7 @@ import random
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 
+import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
@@ -165,6 +166,7 @@ class FakeTables:
         self.applied = 0
         self.busy: frozenset[str] = frozenset()
         self.taken: list[int] = []
+        self.unreachable: frozenset[str] = frozenset()
         self.on_applied: Callable[[], None] = lambda: None
 
     def reset(self, on_applied: Callable[[], None]) -> None:
@@ -173,6 +175,9 @@ class FakeTables:
 
     def apply_update(self, update: EndpointsUpdate) -> None:
         self.taken.append(update.revision)
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        self.unreachable = node_ids
 
     def follow(self, revision: int) -> None:
         self.applied = revision
@@ -210,3 +215,27 @@ async def test_kernel_tables_get_updates_while_the_data_plane_is_down() -> None:
 
     EndpointUpdateForwarder(connect, FakeClock(), random.Random(1), (tables,)).forward(update(3))
     assert tables.taken == [3]
+
+
+async def test_unreachable_nodes_reach_all_tables_and_each_data_plane_that_knows_them() -> None:
+    early, late, lost = FakeTables(), FakeTables(), frozenset({"n2"})
+    old, new = FakeDataPlane(), FakeDataPlane()
+    new.hello = msgspec.structs.replace(new.hello, avoids_nodes=True)
+    planes = [new, old]
+
+    async def connect() -> DataPlaneConnection:
+        return planes.pop()
+
+    link = EndpointUpdateForwarder(connect, FakeClock(), random.Random(1), (early,))
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(link.run())
+        await settle()
+        link.set_unreachable_nodes(lost)
+        link.add_table(late)
+        assert early.unreachable == late.unreachable == lost
+        old.event_queue.put_nowait(None)
+        await settle()
+        link.set_unreachable_nodes(frozenset())
+        await settle()
+        assert (old.unreachable, new.unreachable) == ([], [lost, frozenset()])
+        running.cancel()

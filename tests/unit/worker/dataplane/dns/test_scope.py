@@ -187,6 +187,15 @@ def test_task_kept_on_a_node_that_is_down_has_only_its_own_name(world: DnsHarnes
     assert _asked_twice(world, "2.shop_db", "A", "net1") == ["10.1.0.22"]
 
 
+@pytest.mark.parametrize("name", ["shop_db", "tasks.shop_db", "db.shop", "tasks.db.shop", "shop_db.shop_default"])
+def test_task_on_an_unreachable_node_is_listed_only_for_its_peers(world: DnsHarness, name: str) -> None:
+    world.table.set_unreachable_nodes(frozenset({"n-127.0.0.3"}))
+    assert _asked_twice(world, name, "A", "net1") == ["10.1.0.21"]
+    assert _asked_twice(world, "2.shop_db", "A", "net1") == ["10.1.0.22"]
+    for_peer = make_view(world.zone, frozenset({"net1"}), "shop", "id-shop_db").find(name.split("."))
+    assert for_peer.addresses == ("10.1.0.21", "10.1.0.22")
+
+
 def test_service_on_two_networks_resolves_to_vip_with_more_tasks(world: DnsHarness) -> None:
     assert _asked_twice(world, "web", "A", "net1", "net2") == ["10.1.0.2"]
     assert _asked_twice(world, "web.net-2", "A", "net1", "net2") == ["10.2.0.2"]

@@ -69,6 +69,26 @@ async def test_a_request_in_flight_is_answered_by_the_withdrawn_backend() -> Non
         assert (await read_response(reader)).body == b"new 0"
 
 
+@pytest.mark.parametrize(("request_bytes", "answered_by"), [(GET, b"new"), (POST, b"old")])
+async def test_only_an_idempotent_request_to_an_unreachable_backend_is_resent(request_bytes, answered_by) -> None:
+    received, release = asyncio.Event(), asyncio.Event()
+
+    async def answer(_head: bytes, _body: bytes) -> bytes:
+        received.set()
+        await release.wait()
+        return ok(b"old")
+
+    async with rig(HTTP) as r:
+        r.set_ready_backends([await r.servers.start("old", scripted_backend(answer))])
+        reader, writer = await r.open()
+        writer.write(request_bytes)
+        await received.wait()
+        r.set_ready_backends([await r.servers.start("new", named_backend(b"new"))])
+        r.balancer.resend_requests(frozenset({"old"}))
+        release.set()
+        assert (await read_response(reader)).body.startswith(answered_by)
+
+
 async def test_a_backend_that_closes_an_idle_connection_is_not_noticed() -> None:
     async def once(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)

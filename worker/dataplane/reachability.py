@@ -1,0 +1,59 @@
+"""The choice of the backends to avoid while this node cannot reach their nodes. Pure.
+
+A node's failure detector can be wrong, and the fault can be on this side. So a backend is avoided only if others can
+replace it: ready tasks of the same version that together serve its ports and networks. With node B unreachable:
+
+    tasks of the service                   avoided   why
+    web.1 on A, web.2 on B                 web.2
+    web.1 on B, web.2 on B                 none      they are the last ones
+    web.1 on A (starting), web.2 on B      none      web.1 is not ready
+    web.1 on A, web.2 on B (new port)      none      only web.2 serves that port
+    web.1 on A (canary), web.2 on B        none      the canary would get more than its share
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from swarmpy.model.endpoints import Backend, Neighbour, TargetPort
+
+
+def avoided_backends(
+    backends: Sequence[Backend], unreachable_nodes: Collection[str], neighbours: Mapping[str, Neighbour]
+) -> list[Backend]:
+    """Return those of one service's backends that are on unreachable nodes and can be replaced by others.
+
+    Args:
+        neighbours: the tasks' addresses on networks, by task ID.
+    """
+    lost = [one for one in backends if one.node_id in unreachable_nodes]
+    avoided: list[Backend] = []
+    for version in dict.fromkeys(map(_version, lost)):
+        others = [
+            one
+            for one in backends
+            if _version(one) == version and not one.starting and one.node_id not in unreachable_nodes
+        ]
+        if not others:
+            continue
+        served = set[TargetPort | str]().union(*(_served(one, neighbours) for one in others))
+        closed_on_all = set(others[0].closed_ports).intersection(*(one.closed_ports for one in others))
+        avoided += (
+            one
+            for one in lost
+            if _version(one) == version
+            and _served(one, neighbours) <= served
+            and closed_on_all.issubset(one.closed_ports)
+        )
+    return avoided
+
+
+def _version(backend: Backend) -> tuple[bool, bool]:
+    return backend.canary, backend.standby
+
+
+def _served(backend: Backend, neighbours: Mapping[str, Neighbour]) -> set[TargetPort | str]:
+    """Return the target ports that a task has on its node, and the IDs of its networks."""
+    row = neighbours.get(backend.task_id)
+    ports = {TargetPort(port.target, port.transport) for port in backend.ports}.difference(backend.closed_ports)
+    return {*ports, *(place.network_id for place in (row.addresses if row else ()))}

@@ -1,0 +1,76 @@
+"""The control loop that rescues the connections that this node's tasks were opening to an unreachable node.
+
+Taking a task out of VIPs and DNS helps only later connections. One that has sent its SYN would repeat it to the same
+task until the program gives up:
+
+    opened to          rescued by                        then
+    a VIP              deleting its conntrack entry      the repeated SYN goes to another task
+    a task's address   aborting the socket               the program tries the next address of its DNS response
+
+Established connections may recover, and are left to `lost_tasks`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.worker.network.view import TaskAddress
+
+SWEEP_DELAYS_S: Final = (0.1, 0.1, 0.2, 0.2, 0.4, *[0.5] * 10)
+"""The pauses between sweeps. VIPs change within the first ones, and the last outlasts a cached DNS response."""
+_log = structlog.get_logger()
+
+
+class PendingConnectSweeper:
+    """Sweeps the tasks' pending connects for a few seconds after more tasks have become avoided.
+
+    Args:
+        avoided: returns the addresses of the tasks that get no new traffic.
+        redirect: rescues the pending connects to some addresses, and returns how many there were.
+    """
+
+    def __init__(
+        self,
+        avoided: Callable[[], frozenset[TaskAddress]],
+        redirect: Callable[[Collection[TaskAddress]], Awaitable[int]],
+        clock: Clock,
+    ) -> None:
+        self._avoided = avoided
+        self._redirect = redirect
+        self._clock = clock
+        self._wake = asyncio.Event()
+        self._problem = ""
+
+    def wake(self) -> None:
+        """Look for newly avoided tasks, after a change of the endpoints or of the unreachable nodes."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Run until cancelled. No timer runs between losses."""
+        known: frozenset[TaskAddress] = frozenset()
+        delays_s: list[float] = []
+        while True:
+            self._wake.clear()
+            before, known = known, self._avoided()
+            if known - before:
+                delays_s = [*SWEEP_DELAYS_S]
+            if not known or not delays_s:
+                await self._wake.wait()
+                continue
+            await self._sweep(known)
+            await self._clock.sleep(delays_s.pop(0))
+
+    async def _sweep(self, addresses: Collection[TaskAddress]) -> None:
+        try:
+            if count := await self._redirect(addresses):
+                _log.info("pending_connects_redirected", connections=count)
+        except SwarmError as error:
+            if error.message != self._problem:
+                _log.warning("pending_connects_redirect_failed", error=error.message)
+            self._problem = error.message
