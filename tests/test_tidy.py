@@ -213,6 +213,7 @@ PURE: Final = (
     "manager/policy/volume_affinity.py",
     "worker/assignments.py",
     "worker/dataplane/endpoints.py",
+    "worker/dataplane/reachability.py",
     "worker/dataplane/proxy/deadlines.py",
     "worker/dataplane/proxy/http_tracker.py",
     "worker/dataplane/proxy/rotation.py",
