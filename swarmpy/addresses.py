@@ -14,6 +14,10 @@ USER_PORT: Final = 2376
 VXLAN_PORT: Final = 4789
 TASK_PORTS: Final = range(20000, 30000)
 """The host ports through which other nodes reach a node's tasks."""
+PROBE_PORTS: Final = (29997, 29998)
+"""The TCP ports at which nodes probe each other. They are among `TASK_PORTS`, but are not given to tasks."""
+ECHO_PORT: Final = PROBE_PORTS[-1]
+"""The UDP port at which a node acknowledges the datagrams that test the path MTU."""
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
 

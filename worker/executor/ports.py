@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from swarmpy import legacy_messages
-from swarmpy.addresses import TASK_PORTS
+from swarmpy.addresses import PROBE_PORTS, TASK_PORTS
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, HostPort, PublishMode, ServicePort, Transport
@@ -203,7 +203,7 @@ class PortPool:
                 claim.close()  # owned by another worker
                 continue
             self._claims.append(claim)
-            self._ports.extendleft(reversed(block))
+            self._ports.extendleft(number for number in reversed(block) if number not in PROBE_PORTS)
             return True
         return False
 

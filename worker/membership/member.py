@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from ipaddress import ip_address
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -32,6 +33,8 @@ from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.certificate_process import CertificateRequestSubprocess
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.renewal import NodeCertificateRenewer
+from swarmpy.worker.network.peers.monitor import PeerMonitor
+from swarmpy.worker.network.peers.probes import PeerProber
 from swarmpy.worker.runtime import TaskRuntime
 from swarmpy.worker.session.edge import RouteUpdateForwarder
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
@@ -108,8 +111,11 @@ class ClusterComponents:
         self.machine = runtime.machine
         self.runner = runtime.runner
         publishing = None if runtime.networks is None else runtime.networks.publishing
+        self.peers = PeerMonitor(identity.node_id, node_env.data_addr, PeerProber, clock, self._on_unreachable_nodes)
+        # The peers of a node on a loopback address share its kernel, and cannot become unreachable.
+        monitors = () if ip_address(node_env.data_addr).is_loopback else (self.peers,)
         self.endpoints = EndpointUpdateForwarder(
-            self._connect_data_plane, clock, rng, runtime.kernel_tables, publishing
+            self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing
         )
         self.edge = RouteUpdateForwarder(
             node_env, self.endpoints, self._report_edge, clock, self.machine.haproxy_problem
@@ -178,6 +184,7 @@ class ClusterComponents:
             ):
                 group.create_task(self.endpoints.run())
                 group.create_task(self.edge.run())
+                group.create_task(self.peers.run())
                 if not self.identity.is_locked:  # unlocking replaces this instance with a new one
                     group.create_task(self.session.run(self))
                     group.create_task(self._tunnels.run())
@@ -196,13 +203,19 @@ class ClusterComponents:
 
     def _make_metrics_registry(self) -> CollectorRegistry:
         from swarmpy.worker.edge.metrics import RouteMetrics
-        from swarmpy.worker.session.metrics import DataPlaneMetrics, ImageMetrics, WorkerMetrics, make_registry
+        from swarmpy.worker.session.metrics import (
+            DataPlaneMetrics,
+            ImageMetrics,
+            PeerMetrics,
+            WorkerMetrics,
+            make_registry,
+        )
 
         worker = WorkerMetrics(self.runner, self.session, self._runtime.logs, self.endpoints, self._lag)
         collector = self._runtime.image_collector
         images = ImageMetrics({} if collector is None else collector.removed)
         routes = RouteMetrics(lambda: self._route_traffic)
-        return make_registry(worker, images, DataPlaneMetrics(lambda: self._counters), routes)
+        return make_registry(worker, images, DataPlaneMetrics(lambda: self._counters), routes, PeerMetrics(self.peers))
 
     async def _refresh_counters(self) -> None:
         self._counters = await self.endpoints.counters()
@@ -214,6 +227,9 @@ class ClusterComponents:
         from swarmpy.worker.standalone.attachment_client import GrpcAttachmentClient
 
         return GrpcAttachmentClient(self._runtime.connection, os.urandom)
+
+    def _on_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        self.endpoints.set_unreachable_nodes(node_ids)
 
     def _report_tunnel(self, result: TunnelResult) -> None:
         self.session.report_tunnel(result)

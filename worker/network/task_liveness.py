@@ -174,15 +174,19 @@ def probe_socket() -> socket.socket:
     return socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 
 
+def hide_handshake(sock: socket.socket) -> None:
+    """Delay the handshake's final ACK, so that a probe is reset before a listening program sees a connection."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+
+
 def _start_connect(sock: socket.socket, backend: PortAddress, source: str) -> bool:
     """Start a non-blocking connect. Its result is the socket's SO_ERROR once it becomes writable.
 
     Return False if it fails immediately, because the source address is gone or there is no route. Such a socket would
     look connected: writable and without an error.
     """
-    # Delay the handshake's final ACK, so that the probe is reset before the task sees a connection.
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+    hide_handshake(sock)
     with contextlib.suppress(OSError):
         if source and not backend.address.startswith("127."):
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)

@@ -14,6 +14,7 @@ from swarmpy.metrics import EventLoopLagMonitor
 from swarmpy.model.states import enum_name
 from swarmpy.worker.dataplane.protocol import Counters
 from swarmpy.worker.logs.store import LogStore
+from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 from swarmpy.worker.session.session import Session
 from swarmpy.worker.task.runner import TaskRunner
@@ -104,6 +105,25 @@ class ImageMetrics(Collector):
         for reason, count in sorted(self._removed.items()):
             family.add_metric([reason], count)
         yield family
+
+
+class PeerMetrics(Collector):
+    """The Prometheus collector for the failure detector. Only peers that have been dropped have series of their own."""
+
+    def __init__(self, peers: PeerMonitor) -> None:
+        self._peers = peers
+
+    def collect(self) -> Iterable[Metric]:
+        peers = self._peers
+        yield GaugeMetricFamily("swarmpy_worker_peers", "Other nodes that this node probes", len(peers.addresses))
+        unreachable = GaugeMetricFamily(
+            "swarmpy_worker_peer_unreachable", "1 while a peer is dropped as unreachable", labels=["peer"]
+        )
+        drops = CounterMetricFamily("swarmpy_worker_peer_drops", "Times that a peer was dropped", labels=["peer"])
+        for node_id, count in sorted(peers.drops.items()):
+            unreachable.add_metric([node_id], int(node_id in peers.unreachable))
+            drops.add_metric([node_id], count)
+        yield from (unreachable, drops)
 
 
 class DataPlaneMetrics(Collector):

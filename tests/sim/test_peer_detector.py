@@ -1,0 +1,88 @@
+"""The failure detector on simulated links: it drops a lost peer in time, and does not flap."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from swarmpy.worker.network.peers.detector import MAX_PROBES_PER_S
+from tests.support.peer_links import Links, simulate
+
+HOUR_S = 3600.0
+
+
+def busy_node(rng: random.Random) -> float:
+    """Every step is late, and one in a hundred by up to five seconds."""
+    return rng.uniform(0, 5) if rng.random() < 0.01 else rng.expovariate(1 / 0.02)
+
+
+BAD_LINKS = {
+    "2 % loss": Links(loss=0.02),
+    "10 % loss": Links(loss=0.1),
+    "300 ms round trips": Links(loss=0.1, round_trip_s=lambda _: 0.3, jitter_s=0.05),
+    "700 ms round trips": Links(loss=0.02, round_trip_s=lambda _: 0.7, jitter_s=0.05),
+    "a queue that fills": Links(loss=0.02, round_trip_s=lambda now_s: 0.25 if now_s % 60 > 30 else 0.001),
+    "bursts of 200 ms": Links(loss=0.02, is_cut=lambda _, now_s: now_s % 7 > 6.8),
+    "local stalls": Links(loss=0.1, stall_s=busy_node),
+}
+
+
+@pytest.mark.parametrize("name", BAD_LINKS)
+def test_no_peer_is_dropped_in_an_hour(name: str) -> None:
+    assert simulate(BAD_LINKS[name], HOUR_S).drops == []
+
+
+@pytest.mark.parametrize("lost_at_s", [10 + 0.03 * step for step in range(11)])
+def test_lost_peer_is_dropped_within_700_ms(lost_at_s: float) -> None:
+    links = Links(is_cut=lambda peer, now_s: peer == "p1" and now_s > lost_at_s)
+    [(at_s, peer)] = simulate(links, 20, peers=3).drops
+    assert peer == "p1"
+    assert 0.3 < at_s - lost_at_s < 0.7
+
+
+def test_only_the_lost_one_of_300_peers_on_lossy_links_is_dropped() -> None:
+    outcome = simulate(Links(loss=0.02, is_cut=lambda peer, now_s: peer == "p7" and now_s > 50), 60, peers=300)
+    [(at_s, peer)] = outcome.drops
+    assert peer == "p7"
+    assert at_s < 50.75
+    assert outcome.probes / 60 < 1.1 * MAX_PROBES_PER_S
+
+
+def test_distant_peer_is_dropped_within_two_seconds() -> None:
+    [(at_s, _)] = simulate(Links(round_trip_s=lambda _: 0.3, is_cut=lambda _, now_s: now_s > 10), 20).drops
+    assert at_s < 12
+
+
+def test_busy_node_still_drops_a_lost_peer() -> None:
+    [(at_s, _)] = simulate(Links(stall_s=lambda _: 0.1, is_cut=lambda _, now_s: now_s > 10), 20).drops
+    assert at_s < 13
+
+
+def test_peer_returns_soon_after_an_outage_and_is_dropped_as_fast_the_next_time() -> None:
+    outcome = simulate(Links(is_cut=lambda _, now_s: 10 < now_s < 20 or now_s > 30), 40)
+    [(returned_s, _)] = outcome.returns
+    assert 21 < returned_s < 22.6
+    assert 30 < outcome.drops[1][0] < 30.7
+
+
+def test_link_with_interruptions_of_a_second_is_dropped_only_the_first_time() -> None:
+    outcome = simulate(Links(loss=0.02, is_cut=lambda _, now_s: now_s % 31 > 30), HOUR_S)
+    assert (len(outcome.drops), len(outcome.returns)) == (1, 1)
+
+
+def test_peer_that_keeps_failing_stays_dropped_until_it_is_stable() -> None:
+    outcome = simulate(Links(is_cut=lambda _, now_s: now_s % 15 > 10 and now_s < 600), 700)
+    assert len(outcome.drops) == len(outcome.returns) <= 5
+    assert 600 < outcome.returns[-1][0] < 665
+
+
+@pytest.mark.parametrize(("must_answer", "drops"), [(False, 0), (True, 1)])
+def test_peer_that_never_answers_is_dropped_only_if_no_firewall_can_be_the_cause(must_answer: bool, drops: int) -> None:
+    outcome = simulate(Links(is_cut=lambda *_: True), 60, must_answer=must_answer)
+    assert len(outcome.drops) == drops
+    assert outcome.probes < 90
+
+
+def test_first_contact_may_take_two_seconds() -> None:
+    assert simulate(Links(is_cut=lambda _, now_s: now_s < 2), 10).drops == []

@@ -1,0 +1,139 @@
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.model.mesh import MeshPeer
+from swarmpy.worker.network.peers.monitor import PeerMonitor, can_probe
+from swarmpy.worker.session.metrics import PeerMetrics
+from tests.support.clock import FakeClock
+
+OWN, B, C = (NodeAddress(name, f"10.0.0.{number}") for number, name in enumerate("abc", 1))
+
+
+class Rig:
+    """A monitor, and its prober, whose peers answer unless their address is `lost`."""
+
+    def __init__(self) -> None:
+        self.clock = FakeClock()
+        self.changes: list[set[str]] = []
+        self.monitor = PeerMonitor(
+            "a", OWN.address, lambda _: self, self.clock, lambda ids: self.changes.append({*ids})
+        )
+        self.targets: dict[str, str] = {}
+        self.lost: set[str] = set()
+        self.is_exhausted = False
+        self._answers: dict[str, int] = {}
+
+    def add(self, node_id: str, address: str) -> None:
+        self.targets[node_id] = address
+
+    def remove(self, node_id: str) -> None:
+        del self.targets[node_id]
+        self._answers.pop(node_id, None)
+
+    def send(self, node_id: str, attempt: int) -> None:
+        if self.is_exhausted:
+            raise OSError(errno.EMFILE, "Too many open files")
+        if self.targets[node_id] not in self.lost:
+            self._answers.setdefault(node_id, attempt)
+
+    def collect(self) -> dict[str, int]:
+        answers, self._answers = self._answers, {}
+        return answers
+
+    def close(self) -> None:
+        self.targets.clear()
+
+
+@asynccontextmanager
+async def running() -> AsyncIterator[Rig]:
+    rig = Rig()
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(rig.monitor.run())
+        rig.monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=(OWN, B, C)))
+        await rig.clock.advance(1)
+        yield rig
+        task.cancel()
+
+
+def metrics(rig: Rig) -> dict[str, float]:
+    samples = (sample for family in PeerMetrics(rig.monitor).collect() for sample in family.samples)
+    return {" ".join((one.name.removeprefix("swarmpy_worker_"), *one.labels.values())): one.value for one in samples}
+
+
+async def test_drop_and_return_are_reported_and_counted() -> None:
+    async with running() as rig:
+        assert rig.targets.keys() == {"b", "c"}
+        rig.lost.add(B.address)
+        await rig.clock.advance(5)
+        assert rig.changes == [{"b"}]
+        assert rig.monitor.silent_for_s() == {"b": pytest.approx(4.85, abs=0.15)}
+        assert metrics(rig) == {"peers": 2, "peer_unreachable b": 1, "peer_drops_total b": 1}
+        rig.lost.clear()
+        await rig.clock.advance(3)
+        assert rig.changes == [{"b"}, set()]
+        assert metrics(rig) == {"peers": 2, "peer_unreachable b": 0, "peer_drops_total b": 1}
+
+
+@pytest.mark.parametrize(
+    "update",
+    [
+        EndpointsUpdate(2, removed_nodes=("b",)),
+        EndpointsUpdate(2, complete=True, nodes=(OWN, C)),
+        EndpointsUpdate(2, nodes=(NodeAddress("b", "10.0.0.9"),)),
+    ],
+)
+async def test_verdict_is_forgotten_when_the_peer_is_removed_or_changes_its_address(update: EndpointsUpdate) -> None:
+    async with running() as rig:
+        rig.lost.add(B.address)
+        await rig.clock.advance(1)
+        rig.monitor.apply_update(update)
+        await rig.clock.advance(0.5)
+        assert rig.changes == [{"b"}, set()]
+        assert B.address not in rig.targets.values()
+
+
+async def test_verdict_survives_the_complete_update_of_a_new_leader() -> None:
+    async with running() as rig:
+        rig.lost.add(B.address)
+        await rig.clock.advance(1)
+        rig.monitor.apply_update(EndpointsUpdate(2, complete=True, nodes=(OWN, B, C)))
+        await rig.clock.advance(5)
+        assert rig.changes == [{"b"}]
+
+
+async def test_node_that_cannot_probe_drops_no_peer() -> None:
+    async with running() as rig:
+        rig.is_exhausted = True
+        await rig.clock.advance(5)
+        assert (rig.changes, rig.monitor.silent_for_s()) == ([], {})
+
+
+async def test_new_peer_that_never_answers_is_dropped_only_on_the_mesh() -> None:
+    async with running() as rig:
+        rig.lost = {"10.0.0.4", "10.253.0.5"}
+        new = NodeAddress("d", "10.0.0.4"), NodeAddress("e", "10.253.0.5", mesh=MeshPeer("10.253.0.5", "key"))
+        rig.monitor.apply_update(EndpointsUpdate(2, nodes=new))
+        await rig.clock.advance(5)
+        assert rig.changes == [{"e"}]
+        assert rig.monitor.silent_for_s().keys() == {"d", "e"}
+
+
+@pytest.mark.parametrize(
+    ("source", "address"),
+    [
+        ("127.0.0.2", "10.0.0.2"),
+        ("10.0.0.1", "127.0.0.2"),
+        ("10.0.0.1", "fd00::2"),
+        ("10.0.0.1", "0.0.0.0"),
+        ("10.0.0.1", "example.com"),
+    ],
+)
+def test_addresses_that_are_never_probed(source: str, address: str) -> None:
+    assert not can_probe(source, address)

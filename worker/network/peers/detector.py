@@ -1,0 +1,183 @@
+"""The failure detector, which decides from probe results which peers are unreachable. Pure.
+
+Every peer gets one probe a round. If the answer is overdue, a quick series of retries follows, and the peer is *silent*
+only when none of them is answered. One lost packet therefore costs one more probe, and a verdict needs 13 losses in a
+row. On a LAN, for a peer that fails just after it has answered:
+
+    0.000  a probe is answered, and the peer fails
+    0.300  the next round's probe
+    0.350  it is overdue: the first of 12 retries, 25 ms apart
+    0.675  the last retry is overdue: the peer is silent, and is dropped
+
+Three rules keep a bad link from flapping:
+
+- The retries are spread over twice the longest recent interruption of that link, up to 3 s.
+- A dropped peer returns only after a hold-down without silence, which doubles if it is dropped again soon.
+- After a stall of this node, the retries start again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+STEP_S: Final = 0.025
+"""How often answers are collected while some are outstanding. This is also the resolution of round-trip times."""
+ROUND_S: Final = 0.3
+MAX_PROBES_PER_S: Final = 1000
+"""With more peers than this allows, rounds take longer."""
+RETRIES: Final = 12
+"""With 10 % loss in each direction, a probe and all its retries are lost once in two billion times."""
+SILENT_INTERVAL_S: Final = 0.85
+"""How long a silent peer has to answer each probe. It ends before the kernel would retransmit the SYN."""
+MAX_TOLERANCE_S: Final = 3.0
+TOLERANCE_HALF_LIFE_S: Final = 300.0
+MIN_HOLD_DOWN_S: Final = 1.0
+MAX_HOLD_DOWN_S: Final = 60.0
+STABLE_AFTER_S: Final = 120.0
+"""How long after its return a peer's hold-down is back at the minimum."""
+STALL_S: Final = 0.25
+"""A step that is later than this means that this node was stalled."""
+
+Probe = tuple[str, int]
+"""A node ID and an attempt. Attempt 0 replaces the node's outstanding probes; a retry is sent in addition to them."""
+
+
+@dataclass(slots=True)
+class _Peer:
+    """The state of one peer. Times are monotonic.
+
+    Attributes:
+        must_answer: silence is conclusive, because the peer has answered before or no firewall can be in the way.
+        probed_at_s: when attempt 0 was last sent. `retried_at_s` is the same for any attempt.
+        silent_since_s: when the first unanswered probe of a silent peer was sent.
+        tolerance_s: the time over which retries are spread, as of `tolerance_at_s`. It decays.
+        returns_at_s: when the hold-down of a dropped peer ends or ended; None while the peer is silent.
+    """
+
+    must_answer: bool
+    has_answered: bool = False
+    round_trip_s: float = STEP_S
+    probed_at_s: float = 0.0
+    retried_at_s: float = 0.0
+    retries: int = 0
+    silent_since_s: float | None = None
+    tolerance_s: float = 0.0
+    tolerance_at_s: float = 0.0
+    hold_down_s: float = MIN_HOLD_DOWN_S
+    returns_at_s: float | None = None
+
+    def tolerance(self, now_s: float) -> float:
+        if not self.has_answered:  # the round trip is unknown, and WireGuard may need a handshake
+            return MAX_TOLERANCE_S
+        decay: float = 0.5 ** ((now_s - self.tolerance_at_s) / TOLERANCE_HALF_LIFE_S)
+        return self.tolerance_s * decay
+
+    def learn_interruption(self, length_s: float, now_s: float) -> None:
+        """Tolerate interruptions of this length from now on. A longer one than the maximum was a real outage."""
+        if self.has_answered and self.tolerance(now_s) / 2 < length_s < MAX_TOLERANCE_S:
+            self.tolerance_s, self.tolerance_at_s = min(2 * length_s, MAX_TOLERANCE_S), now_s
+
+
+class FailureDetector:
+    """Call `step` at `next_step_s`, and send the probes that it returns. `unreachable` holds the dropped peers."""
+
+    def __init__(self, now_s: float) -> None:
+        self.unreachable: frozenset[str] = frozenset()
+        self.next_step_s = now_s
+        self._next_round_s = now_s
+        self._peers: dict[str, _Peer] = {}
+        self._awaited: dict[str, _Peer] = {}  # the peers that owe an answer and are not silent yet
+
+    def add(self, node_id: str, *, must_answer: bool) -> None:
+        """Start probing a peer. Without `must_answer`, it is not dropped before it has answered once."""
+        self._peers[node_id] = _Peer(must_answer)
+
+    def remove(self, node_id: str) -> None:
+        del self._peers[node_id]
+        self._awaited.pop(node_id, None)
+        self.unreachable -= {node_id}
+
+    def abandon_probes(self, node_id: str) -> None:
+        """Conclude nothing from the peer's outstanding probes, because one of them could not be sent."""
+        self._awaited.pop(node_id, None)
+
+    def silent_peers(self) -> Iterator[tuple[str, float]]:
+        """Yield each peer that does not answer, dropped or not, and the time of its first unanswered probe."""
+        for node_id, peer in self._peers.items():
+            if peer.silent_since_s is not None:
+                yield node_id, peer.silent_since_s
+
+    def step(self, now_s: float, answers: Mapping[str, int]) -> list[Probe]:
+        """Take in the answers since the last step, and return the probes to send now.
+
+        Args:
+            answers: by node ID, the earliest attempt that was answered.
+        """
+        due_s = min(now_s, self.next_step_s)  # how late this step is says nothing about the network
+        for node_id, attempt in answers.items():
+            self._on_answer(node_id, attempt, due_s)
+        if now_s - due_s > STALL_S:
+            for peer in self._awaited.values():
+                peer.probed_at_s, peer.retries = now_s, 0
+        probes = self._retry(now_s)
+        if now_s >= self._next_round_s:
+            probes += self._start_round(now_s)
+        self.next_step_s = min(now_s + STEP_S, self._next_round_s) if self._awaited else self._next_round_s
+        return probes
+
+    def _on_answer(self, node_id: str, attempt: int, now_s: float) -> None:
+        peer = self._peers[node_id]
+        self._awaited.pop(node_id, None)
+        waited_s = now_s - peer.probed_at_s
+        if peer.silent_since_s is not None:
+            peer.learn_interruption(now_s - peer.silent_since_s, now_s)
+            peer.silent_since_s = None
+        elif peer.retries:
+            peer.learn_interruption(waited_s - peer.round_trip_s, now_s)
+        if attempt == 0:  # the estimate rises at once, and falls gradually
+            peer.round_trip_s = max(waited_s, (peer.round_trip_s + waited_s) / 2, STEP_S)
+        peer.has_answered = peer.must_answer = True
+        if node_id in self.unreachable:
+            if peer.returns_at_s is None:
+                peer.returns_at_s = now_s + peer.hold_down_s
+            elif now_s >= peer.returns_at_s:
+                self.unreachable -= {node_id}
+
+    def _retry(self, now_s: float) -> list[Probe]:
+        probes: list[Probe] = []
+        for node_id, peer in list(self._awaited.items()):
+            is_overdue = now_s - peer.retried_at_s > 1.25 * peer.round_trip_s + STEP_S / 2
+            if peer.retries == RETRIES:
+                if is_overdue:
+                    self._on_silence(node_id, peer, now_s)
+            elif now_s - peer.retried_at_s >= peer.tolerance(now_s) / RETRIES if peer.retries else is_overdue:
+                peer.retries += 1
+                peer.retried_at_s = now_s
+                probes.append((node_id, peer.retries))
+        return probes
+
+    def _on_silence(self, node_id: str, peer: _Peer, now_s: float) -> None:
+        del self._awaited[node_id]
+        peer.silent_since_s = peer.probed_at_s
+        if peer.must_answer and node_id not in self.unreachable:
+            self.unreachable |= {node_id}
+            is_flapping = peer.returns_at_s is not None and now_s - peer.returns_at_s < STABLE_AFTER_S
+            peer.hold_down_s = min(2 * peer.hold_down_s, MAX_HOLD_DOWN_S) if is_flapping else MIN_HOLD_DOWN_S
+        peer.returns_at_s = None
+
+    def _start_round(self, now_s: float) -> list[Probe]:
+        self._next_round_s = now_s + max(ROUND_S, len(self._peers) / MAX_PROBES_PER_S)
+        probes: list[Probe] = []
+        for node_id, peer in self._peers.items():
+            if peer.silent_since_s is None:
+                if node_id in self._awaited:
+                    continue
+                self._awaited[node_id] = peer
+            elif now_s - peer.retried_at_s < SILENT_INTERVAL_S:
+                continue
+            peer.probed_at_s = peer.retried_at_s = now_s
+            peer.retries = 0
+            probes.append((node_id, 0))
+        return probes

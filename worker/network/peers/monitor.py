@@ -1,0 +1,151 @@
+"""The loop that probes the other nodes and reports which of them are unreachable."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Callable, Mapping
+from ipaddress import ip_address
+from typing import Final, Protocol
+
+import structlog
+
+from swarmpy.addresses import is_ip_address
+from swarmpy.clock import Clock
+from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.worker.network.peers.detector import FailureDetector
+
+_log: Final = structlog.get_logger()
+
+
+class Prober(Protocol):
+    """Implemented by `probes.PeerProber`."""
+
+    def add(self, node_id: str, address: str) -> None: ...
+    def remove(self, node_id: str) -> None: ...
+    def send(self, node_id: str, attempt: int) -> None: ...
+    def collect(self) -> dict[str, int]: ...
+    def close(self) -> None: ...
+
+
+def can_probe(source: str, address: str) -> bool:
+    """Return whether probes from `source` can reach `address`. A loopback address reaches only its own machine."""
+    if not is_ip_address(address):
+        return False
+    own, other = ip_address(source), ip_address(address)
+    return own.version == other.version and own.is_loopback == other.is_loopback and not other.is_unspecified
+
+
+class PeerMonitor:
+    """Follows the cluster's nodes in the endpoint updates, as one of the forwarder's tables, and probes them.
+
+    Attributes:
+        nodes: the rows of all nodes, including this one.
+        addresses: the addresses of the peers that are probed, by node ID.
+        drops: how often each current peer has been dropped, by node ID.
+    """
+
+    busy: frozenset[str] = frozenset()
+
+    def __init__(
+        self,
+        node_id: str,
+        source: str,
+        make_prober: Callable[[str], Prober],
+        clock: Clock,
+        on_change: Callable[[frozenset[str]], None],
+    ) -> None:
+        """
+        Args:
+            source: this node's data address.
+            on_change: called with the IDs of all unreachable nodes whenever they change.
+        """
+        self._node_id = node_id
+        self._source = source
+        self._make_prober = make_prober
+        self._clock = clock
+        self._on_change = on_change
+        self._detector = FailureDetector(clock.monotonic())
+        self._nodes_changed = asyncio.Event()
+        self._cannot_probe = False
+        self.applied = 0
+        self.nodes: dict[str, NodeAddress] = {}
+        self.addresses: dict[str, str] = {}
+        self.unreachable: frozenset[str] = frozenset()
+        self.drops: Counter[str] = Counter()
+
+    def reset(self, on_applied: Callable[[], None]) -> None:
+        self.applied = 0
+
+    def apply_update(self, update: EndpointsUpdate) -> None:
+        self.applied = update.revision
+        if update.complete or update.nodes or update.removed_nodes:
+            kept = {} if update.complete else self.nodes
+            rows = kept | {row.node_id: row for row in update.nodes}
+            self.nodes = {node_id: row for node_id, row in rows.items() if node_id not in update.removed_nodes}
+            self._nodes_changed.set()
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Do nothing: the forwarder passes this monitor's own result on to all its tables."""
+
+    def silent_for_s(self) -> Mapping[str, float]:
+        """Return for how long each peer that does not answer has been silent, by node ID."""
+        now_s = self._clock.monotonic()
+        return {node_id: now_s - since_s for node_id, since_s in self._detector.silent_peers()}
+
+    async def run(self) -> None:
+        """Probe until cancelled. No timer runs while there is no peer."""
+        with contextlib.closing(self._make_prober(self._source)) as prober:
+            while True:
+                if not self.addresses:
+                    await self._nodes_changed.wait()
+                if self._nodes_changed.is_set():
+                    self._nodes_changed.clear()
+                    self._follow_nodes(prober)
+                self._step(prober)
+                await self._clock.sleep(max(0.0, self._detector.next_step_s - self._clock.monotonic()))
+
+    def _follow_nodes(self, prober: Prober) -> None:
+        wanted = {
+            row.node_id: row.address
+            for row in self.nodes.values()
+            if row.node_id != self._node_id
+            and (self.addresses.get(row.node_id) == row.address or can_probe(self._source, row.address))
+        }
+        for node_id, _ in self.addresses.items() - wanted.items():
+            self._detector.remove(node_id)
+            prober.remove(node_id)
+            del self.drops[node_id]
+        for node_id, address in wanted.items() - self.addresses.items():
+            # Outside the mesh, a firewall may block the probes and still allow the overlay networks.
+            mesh = self.nodes[node_id].mesh
+            self._detector.add(node_id, must_answer=mesh is not None and mesh.address == address)
+            prober.add(node_id, address)
+        self.addresses = wanted
+
+    def _step(self, prober: Prober) -> None:
+        now_s = self._clock.monotonic()  # before collecting, so that a stall in between cannot hide an answer
+        probes = self._detector.step(now_s, prober.collect())
+        if self._detector.unreachable != self.unreachable:
+            self._publish(self._detector.unreachable)
+        failure: OSError | None = None
+        for node_id, attempt in probes:
+            try:
+                prober.send(node_id, attempt)
+            except OSError as error:
+                failure = error
+                self._detector.abandon_probes(node_id)
+        if failure is not None and not self._cannot_probe:
+            _log.warning("peer_probes_failed", source=self._source, error=str(failure))
+        if probes:
+            self._cannot_probe = failure is not None
+
+    def _publish(self, unreachable: frozenset[str]) -> None:
+        before, self.unreachable = self.unreachable, unreachable
+        self._on_change(unreachable)
+        for node_id in sorted(unreachable - before):
+            self.drops[node_id] += 1
+            _log.warning("peer_unreachable", node_id=node_id, address=self.addresses[node_id])
+        for node_id in sorted((before - unreachable) & self.addresses.keys()):
+            _log.info("peer_reachable", node_id=node_id, address=self.addresses[node_id])

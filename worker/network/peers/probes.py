@@ -1,0 +1,150 @@
+"""TCP probes that a peer's kernel answers: a SYN to a closed port, which gets a reset.
+
+They need no root and no process on the peer, use ports that the firewall between nodes allows, and unlike ICMP errors,
+resets are not rate limited. A reset also deletes the conntrack entries on both sides at once. An unanswered SYN keeps
+its entry for two minutes, so the regular probes all come from one source port: a silent peer takes two entries, not
+one for each probe. Retries use other source ports, and so other paths through load-balanced links.
+"""
+
+from __future__ import annotations
+
+import errno
+import select
+import socket
+from dataclasses import dataclass, field
+from typing import Final
+
+from swarmpy.addresses import PROBE_PORTS
+from swarmpy.worker.network.task_liveness import hide_handshake
+
+_SEGMENTS_IN: Final = slice(140, 144)  # `tcpi_segs_in` in `struct tcp_info`
+_LOCAL_ERRORS: Final = frozenset({errno.EADDRNOTAVAIL, errno.EADDRINUSE, errno.ENOBUFS, errno.ENOMEM, errno.EAGAIN})
+
+
+def address_family(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
+def open_probe_socket(source: str, port: int = 0) -> socket.socket:
+    """Return a non-blocking socket for probes from `source`. Several may have the same `port`.
+
+    Raises:
+        OSError: this node does not have the address, or has no file descriptor left.
+    """
+    sock = socket.socket(address_family(source), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    try:
+        hide_handshake(sock)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind((source, port))
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def send_probe(sock: socket.socket, address: str, port: int) -> bool:
+    """Send a SYN. Return False if there is no route to the peer, which is as good as a lost probe.
+
+    Raises:
+        OSError: this node lacks the resources.
+    """
+    error = sock.connect_ex((address, port))
+    if error in _LOCAL_ERRORS:
+        raise OSError(error, errno.errorcode[error])
+    return error == errno.EINPROGRESS
+
+
+def was_answered(sock: socket.socket) -> bool:
+    """Return whether a probe that has ended got a reset, or a SYN-ACK from a program that listens on the port.
+
+    The error code would not tell: a firewall's ICMP rejection gives ECONNREFUSED too, but only once a second.
+    """
+    return any(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SEGMENTS_IN.stop)[_SEGMENTS_IN])
+
+
+@dataclass(slots=True)
+class _Target:
+    """A peer's sockets by attempt. That of attempt 0 is kept after a reset, which halves the cost of a probe.
+
+    `port` alternates while probes go unanswered, in case one of the ports is forwarded to a task that is gone.
+    """
+
+    address: str
+    sockets: dict[int, socket.socket] = field(default_factory=dict)
+    is_awaited: bool = False
+    port: int = PROBE_PORTS[0]
+
+
+class PeerProber:
+    """Sends the detector's probes. Nothing wakes the event loop: the answers wait in the kernel until `collect`."""
+
+    def __init__(self, source: str) -> None:
+        self._source = source
+        self._source_port_holder: socket.socket | None = None
+        self._targets: dict[str, _Target] = {}
+        self._poller = select.epoll()
+        self._outstanding: dict[int, tuple[str, int]] = {}  # node ID and attempt, by file descriptor
+
+    def add(self, node_id: str, address: str) -> None:
+        self._targets[node_id] = _Target(address)
+
+    def remove(self, node_id: str) -> None:
+        target = self._targets.pop(node_id)
+        self._close(target, *target.sockets)
+
+    def send(self, node_id: str, attempt: int) -> None:
+        """Send a probe (see `detector.Probe`). Raises OSError if this node cannot."""
+        target = self._targets[node_id]
+        if target.is_awaited:
+            target.port = PROBE_PORTS[target.port == PROBE_PORTS[0]]
+            self._close(target, *((attempt,) if attempt else target.sockets))
+        target.is_awaited = True
+        sock = target.sockets.get(attempt) or self._open(target, attempt)
+        if send_probe(sock, target.address, target.port):
+            self._outstanding[sock.fileno()] = node_id, attempt
+
+    def collect(self) -> dict[str, int]:
+        """Return the earliest answered attempt of each peer that has answered since the last call."""
+        answers: dict[str, int] = {}
+        for descriptor, _ in self._poller.poll(0, max(1, 2 * len(self._outstanding) + len(self._targets))):
+            if (probe := self._outstanding.pop(descriptor, None)) is None:
+                continue
+            node_id, attempt = probe
+            target = self._targets[node_id]
+            sock = target.sockets[attempt]
+            if was_answered(sock):
+                answers[node_id] = min(attempt, answers.get(node_id, attempt))
+            # A second connect returns the result of the first, and after a reset makes the socket reusable.
+            if attempt or sock.connect_ex((target.address, target.port)) != errno.ECONNREFUSED:
+                self._close(target, attempt)
+        for node_id in answers:
+            target = self._targets[node_id]
+            target.is_awaited = False
+            if answers[node_id] or len(target.sockets) > 1:
+                self._close(target, *target.sockets)
+        return answers
+
+    def close(self) -> None:
+        for node_id in list(self._targets):
+            self.remove(node_id)
+        self._poller.close()
+        if self._source_port_holder is not None:
+            self._source_port_holder.close()
+
+    def _open(self, target: _Target, attempt: int) -> socket.socket:
+        if self._source_port_holder is None:
+            self._source_port_holder = open_probe_socket(self._source)
+        sock = open_probe_socket(self._source, 0 if attempt else self._source_port_holder.getsockname()[1])
+        try:
+            self._poller.register(sock, select.EPOLLOUT | select.EPOLLET)  # an unconnected socket is always ready
+        except OSError:
+            sock.close()
+            raise
+        target.sockets[attempt] = sock
+        return sock
+
+    def _close(self, target: _Target, *attempts: int) -> None:
+        for attempt in attempts:
+            if (sock := target.sockets.pop(attempt, None)) is not None:
+                self._outstanding.pop(sock.fileno(), None)
+                sock.close()
