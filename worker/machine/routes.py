@@ -18,6 +18,8 @@ SETTLE_S: Final = 0.5
 _READ_CHARACTERS: Final = 1 << 20
 _READ_BYTES: Final = 1 << 16
 _IPV4_ROUTES: Final = 0x40  # RTMGRP_IPV4_ROUTE
+MESH_GUARD_METRIC: Final = 2_000_004_788
+"""The metric that identifies the `unreachable` route for the mesh's range. Any other route to that range wins."""
 
 
 def routed_subnets(own_link_prefix: str, table: Path = TABLE) -> tuple[str, ...]:
@@ -36,7 +38,7 @@ def parse(text: str, own_link_prefix: str) -> tuple[str, ...]:
     found = {
         IPv4Network(f"{_address(row[1])}/{_address(row[7])}")
         for row in rows
-        if len(row) > 7 and not row[0].startswith(own_link_prefix)
+        if len(row) > 7 and not row[0].startswith(own_link_prefix) and row[6] != str(MESH_GUARD_METRIC)
     }
     subnets = _merge_siblings(network for network in found if 0 < network.prefixlen < 32)
     return tuple(map(str, sorted(subnets, key=lambda network: (network.prefixlen, network))[:MAX_SUBNETS]))

@@ -26,9 +26,10 @@ from swarmpy.worker.network.link.forwarding import Neighbour, tunnel_port
 from swarmpy.worker.network.link.leases import AddressLeaseStore
 from swarmpy.worker.network.link.links import NetworkLinkManager
 from swarmpy.worker.network.link.macvlan import MacvlanConfig
-from swarmpy.worker.network.link.paths import NodeNetworkConfig
+from swarmpy.worker.network.link.paths import MeshUnderlay, NodeNetworkConfig
 from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
 from swarmpy.worker.network.link.veth import LocalNetworkAddress, VethPair
+from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
 from swarmpy.worker.network.nft.host_rules import EgressConfig as TaskLinks
@@ -46,18 +47,27 @@ class HostNetwork:
     """Manages one node's links and nftables tables. Opening creates what is missing; closing leaves them in place."""
 
     def __init__(
-        self, config: NodeNetworkConfig, clock: Clock, rng: random.Random, constraints: SubnetConstraints
+        self,
+        config: NodeNetworkConfig,
+        clock: Clock,
+        rng: random.Random,
+        constraints: SubnetConstraints,
+        mesh: MeshLayout | None = None,
     ) -> None:
         """Open the netlink sockets, and create or adopt the gateway and the host table.
 
         Args:
             rng: shuffles the order in which each task round-robins over a service's backends.
             constraints: the ranges that the tasks' subnet must not overlap.
+            mesh: the node's place in its cluster's mesh, if there is one.
 
         Raises:
             SwarmError: the kernel rejects a request, or no subnet is free.
         """
         self._config = config
+        self._mesh = mesh
+        self._nodes: Collection[IPv4Address] = ()
+        self._neighbours: dict[str, tuple[Neighbour, ...]] = {}
         self._kernel_ports: PublishedPortDnatRules | None = None
         self._tables = TaskVipTableManager(config.namespace, rng)
         self.ipsec = IpsecManager(config)
@@ -70,6 +80,7 @@ class HostNetwork:
             self.links.close()
             raise
         try:
+            self.links.set_mesh(_mesh_underlay(mesh))
             gateway = self.links.gateway()
             ports = [tunnel_port(config.tunnel_port(encrypted=one), config.data_address) for one in (False, True)]
             self._table = HostNftTable(self._sock, config.key, TaskLinks(gateway.prefix, gateway.subnet, tuple(ports)))
@@ -119,15 +130,40 @@ class HostNetwork:
         If another firewall still drops that traffic, log it once and list it in `problems`.
         """
         self.ipsec.repair()
-        self._table.links = replace(self._table.links, is_router=routing.enable_forwarding())
+        device = names.mesh(self._config.key) if self._is_on_mesh else ""
+        self._table.links = replace(self._table.links, is_router=routing.enable_forwarding(), tunnel_device=device)
         self._table.ensure()
         messages = self._forwarding.ensure()
         for message in messages:
             if message not in self.problems:
                 _log.warning("firewall_blocks_task_traffic", what=message)
         self.problems = messages
+        self.kernel_ports.is_on_mesh = self._is_on_mesh
         self.kernel_ports.repair()
         self.links.lan.repair()
+
+    @property
+    def _is_on_mesh(self) -> bool:
+        """Whether the data address is the mesh address. Overlay traffic then has no other way in or out."""
+        return self._mesh is not None and self._mesh.address == self._config.data_address
+
+    def set_mesh(self, mesh: MeshLayout | None, wirings: Iterable[TaskNetworkConfig]) -> None:
+        """Adapt the tunnels, and the MTU of the running tasks' networks, to a change of the mesh."""
+        self._mesh = mesh
+        self.kernel_ports.is_on_mesh = self._is_on_mesh
+        is_changed = self.links.set_mesh(_mesh_underlay(mesh))
+        if self._nodes:
+            self._set_nodes(self._nodes)
+        self._set_neighbours(self._neighbours)
+        if is_changed:
+            for wiring in wirings:
+                self.repair_links(wiring)
+
+    def _set_nodes(self, nodes: Collection[IPv4Address]) -> None:
+        """Set the nodes' data addresses. During a conversion to the mesh, a node may send from either address."""
+        self._nodes = nodes
+        both = {} if self._mesh is None or not nodes else self._mesh.former_addresses
+        self._table.set_nodes({*nodes, *both, *both.values()})
 
     def set_gateways(self, gateways: Collection[IPv4Interface]) -> None:
         """Set the full list of node-local networks for which the host is the gateway."""
@@ -144,7 +180,7 @@ class HostNetwork:
         for link in wiring.links:
             self._ensure_network(link)
         if snapshot is not None:
-            self._table.set_nodes(snapshot.nodes)
+            self._set_nodes(snapshot.nodes)
             self._table.set_task_ports(snapshot.private_ports, self._config.data_address)
             # Do this before joining, so that the local entry overrides any stale remote one for this address.
             self._set_neighbours(snapshot.neighbours)
@@ -186,6 +222,7 @@ class HostNetwork:
         gone = frozenset(network_ids)
         for network_id in gone:
             self.links.remove_network(network_id)
+            self._neighbours.pop(network_id, None)
         self.ipsec.forget(gone)
 
     def adopt(self, wirings: Iterable[TaskNetworkConfig]) -> None:
@@ -254,11 +291,11 @@ class HostNetwork:
         )
 
     def _ensure_network(self, link: NetworkLink) -> None:
-        """Create a link's network on this node, installing IPsec first if it is encrypted. LANs need no setup."""
+        """Create a link's network on this node, installing IPsec first if it needs that. LANs need no setup."""
         if link.row.is_lan:
             return
         segment = _segment(link)
-        if segment.encrypted:
+        if segment.encrypted and not self._is_on_mesh:
             self.ipsec.guard(segment.network_id)
         self.links.ensure_network(segment)
 
@@ -289,7 +326,7 @@ class HostNetwork:
         if private_ports is not None:
             self._table.set_task_ports(private_ports, self._config.data_address)
         if nodes is not None:
-            self._table.set_nodes(nodes)
+            self._set_nodes(nodes)
             self._log_shadowed_peers(nodes)
         self._set_neighbours(neighbours)
         return self._tables.change(vip_updates)
@@ -316,14 +353,18 @@ class HostNetwork:
         self._shadowed_peers |= shadowed
 
     def _set_neighbours(self, neighbours: Mapping[str, tuple[Neighbour, ...]]) -> None:
-        for network_id, rows in neighbours.items():
-            self.ipsec.set_peers(network_id, (row.node_address for row in rows))
+        mesh = self._mesh
+        for network_id, rows in [*neighbours.items()]:
+            nodes = (row.node_address for row in rows)
+            self.ipsec.set_peers(network_id, (node for node in nodes if mesh is None or node not in mesh.subnet))
+            self._neighbours[network_id] = rows
             try:
-                self.links.set_neighbours(network_id, rows)
+                self.links.set_neighbours(network_id, rows if mesh is None else mesh.tunnel_neighbours(rows))
             except SwarmError as error:
                 if error.code is not Code.FAILED_PRECONDITION:
                     raise
                 # The network's last task has just left, or it is a LAN, which uses ordinary ARP.
+                del self._neighbours[network_id]
 
     def publish(
         self,
@@ -391,6 +432,10 @@ class HostNetwork:
             return
         self._table.change(add=wanted - existing, remove=existing - wanted)
         self._conntrack.delete_port_flows(wanted ^ existing, self._table.publications)
+
+
+def _mesh_underlay(mesh: MeshLayout | None) -> MeshUnderlay | None:
+    return MeshUnderlay(mesh.subnet, mesh.address, mesh.mtu) if mesh is not None and mesh.carries_overlays else None
 
 
 def _interface(link: NetworkLink) -> IPv4Interface:

@@ -24,6 +24,7 @@ from swarmpy.worker.network.task_liveness import PortAddress
 from swarmpy.worker.network.udp_flows import UdpFlowMigrator
 
 TRANSPORTS: Final[Mapping[Transport, host_rules.Transport]] = {Transport.TCP: "tcp", Transport.UDP: "udp"}
+_LARGE_DATAGRAMS: Final = "the kernel would drop UDP datagrams that exceed the mesh's MTU and must not be fragmented"
 _log = structlog.get_logger()
 
 
@@ -48,6 +49,8 @@ class PublishedPortDnatRules:
         """
         self.respects_firewalls = False
         """Whether to leave a port to the userspace load balancer if DNAT would bypass the host's firewall."""
+        self.is_on_mesh = False
+        """Whether other nodes are reached through the mesh, whose MTU is smaller than that of clients' links."""
         self._legacy = legacy
         self._sock = sock
         self._config = place
@@ -74,6 +77,8 @@ class PublishedPortDnatRules:
             targets = tuple(map(self._target, backends))
             has_remote = any(target.remote for target in targets)
             conflict = self._conflicts.elsewhere if has_remote else self._conflicts.everywhere
+            if has_remote and transport is Transport.UDP and self.is_on_mesh and self.respects_firewalls:
+                conflict = conflict or _LARGE_DATAGRAMS
             first_conflict = first_conflict or conflict
             if not conflict:
                 wanted[IngressPort(IPv4Address(address), port, TRANSPORTS[transport])] = targets

@@ -45,6 +45,8 @@ from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.paths import NodeNetworkConfig, save_vxlan_port
 from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
 from swarmpy.worker.network.lost_tasks import LostTaskMonitor
+from swarmpy.worker.network.mesh.guard_sync import MeshGuardSync
+from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.pending_connects import PendingConnectSweeper
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
@@ -94,6 +96,7 @@ class NodeNetworks:
         peers: Callable[[], Iterable[str]] = tuple,
         gateways: Callable[[], Iterable[IPv4Interface]] = tuple,
         parent_of: Callable[[str], str] = no_macvlan_parent,
+        mesh: MeshLayout | None = None,
     ) -> None:
         """Create the node's network manager.
 
@@ -105,6 +108,7 @@ class NodeNetworks:
             peers: returns the addresses of managers and of this node, which the task subnet must avoid.
             gateways: returns the gateway address and subnet of each node-local network.
             parent_of: returns the macvlan parent interface set by a named node-local network configuration, or "".
+            mesh: the node's place in the mesh as saved on disk, which adopted tasks need before `set_mesh` is called.
         """
         self._config = config
         self._clock, self._rng = clock, rng
@@ -112,6 +116,7 @@ class NodeNetworks:
         self._gateways, self._parent_of = gateways, parent_of
         self._resolv_conf = resolv_conf
         self._peers = peers
+        self._networks_mesh = mesh
         self._records = TaskNetworkConfigStore(config.wiring)
         self._leaving: set[str] = set()
         self._rewiring: set[str] = set()
@@ -127,6 +132,8 @@ class NodeNetworks:
             lambda addresses: self._task_connections().redirect_connects(addresses),
             clock,
         )
+        self._problems_checked = asyncio.Event()
+        self._guards = MeshGuardSync(config.key, mesh, lambda: self.kernel_sync.view, self._problems_checked.set, clock)
         self.keys = NetworkKeySync(self._thread, clock)
         self._respects_firewalls = respects_firewalls
         probe = partial(task_liveness.probe_ports, source=address, clock=clock)
@@ -139,11 +146,32 @@ class NodeNetworks:
     @property
     def problems(self) -> tuple[str, ...]:
         """Messages describing known problems that block task traffic."""
-        return self._thread.problems
+        return (*self._thread.problems, *self._guards.problems)
 
     async def wait_for_check(self) -> None:
         """Wait until the host has been checked again, after which `problems` may have changed."""
-        await self._thread.wait_for_check()
+        await self._problems_checked.wait()
+        self._problems_checked.clear()
+
+    async def _relay_checks(self) -> None:
+        while True:
+            await self._thread.wait_for_check()
+            self._problems_checked.set()
+
+    async def set_mesh(self, mesh: MeshLayout | None) -> None:
+        """Install or change the mesh's guards, and adapt the networks to it. None removes the guards.
+
+        Call this before the device is created, and with None only after it was deleted.
+
+        Raises:
+            SwarmError: the kernel rejects a change. Call it again later.
+        """
+        await self._guards.set_layout(mesh)
+        if mesh != self._networks_mesh and self._thread.is_requested:
+            await self._thread.open()
+            wirings = [row for row in self._records.rows.values() if row.task_id not in self._rewiring | self._leaving]
+            await self._thread.submit(lambda machine: machine.set_mesh(mesh, wirings))
+        self._networks_mesh = mesh
 
     async def run(self) -> None:
         """Maintain links and tables until cancelled. They stay in the kernel afterwards."""
@@ -155,6 +183,8 @@ class NodeNetworks:
             group.create_task(self._repair_links())
             group.create_task(self.kernel_sync.run(self))
             group.create_task(self.keys.run())
+            group.create_task(self._guards.run())
+            group.create_task(self._relay_checks())
             group.create_task(self.lost_tasks.run())
             group.create_task(self._pending_connects.run())
             if self.publishing is not None:
@@ -162,6 +192,7 @@ class NodeNetworks:
 
     def _on_view_changed(self) -> None:
         self.lost_tasks.wake()
+        self._guards.wake()
         self._pending_connects.wake()
 
     def _task_connections(self) -> KernelConnections:
@@ -324,7 +355,8 @@ class NodeNetworks:
         """
         own = (await self.bridge()).network
         host_networks = await self._thread.submit(lambda machine: machine.links.connected_networks())
-        return host_networks.union((own, *self.kernel_sync.subnet_constraints((), ()).networks))
+        mesh = () if self._guards.layout is None else (self._guards.layout.subnet,)
+        return host_networks.union((own, *mesh, *self.kernel_sync.subnet_constraints((), ()).networks))
 
     async def bridge(self) -> IPv4Interface:
         """Return the gateway address and subnet of this node's containers, choosing them on first use.
@@ -415,7 +447,9 @@ class NodeNetworks:
         with suppress(OSError):  # a full disk; the first attach creates it or fails
             self._config.wiring.mkdir(parents=True, exist_ok=True)
         pools = read_node_file(self._config.state_dir).address_pools
-        machine = HostNetwork(self._config, self._clock, self._rng, self._subnet_constraints(pools))
+        machine = HostNetwork(
+            self._config, self._clock, self._rng, self._subnet_constraints(pools), self._guards.layout
+        )
         machine.kernel_ports.respects_firewalls = self._respects_firewalls
         machine.set_gateways(frozenset(self._gateways()))
         machine.ipsec.set_keys(self.keys.ring)

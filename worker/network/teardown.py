@@ -65,7 +65,7 @@ def _remove_ipsec(config: NodeNetworkConfig) -> None:
 def _remove_rules(config: NodeNetworkConfig) -> None:
     with NetfilterSocket.open() as sock:
         ours = {f"{PREFIX}{config.key}", f"{PORTS_PREFIX}{config.key}"}
-        if not any(row.name.startswith(PREFIX) for row in dump.tables(sock) if row.name not in ours):
+        if not any(row.name.startswith(PREFIX) for row in dump.tables(sock) if not row.name.endswith(config.key)):
             # Before removing the rules that restrict forwarding; other nodes on this host need it.
             routing.restore_forwarding()
         for table in sorted(ours):

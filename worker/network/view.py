@@ -10,7 +10,7 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import NamedTuple
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, NodeAddress, TaskHostPorts, Transport
+from swarmpy.model.endpoints import Backend, EndpointsUpdate, NodeAddress, ServiceEndpoint, TaskHostPorts, Transport
 from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.network.link.forwarding import Neighbour
@@ -174,6 +174,15 @@ class NetworkView:
             for port in row.ports
             if not port.address
         )
+
+    @property
+    def host_ports(self) -> Collection[TaskHostPorts]:
+        """The ports of all tasks on their nodes."""
+        return self._host_ports.values()
+
+    @property
+    def services(self) -> Collection[ServiceEndpoint]:
+        return self._table.services.values()
 
     @property
     def subnets(self) -> frozenset[IPv4Network]:

@@ -27,6 +27,8 @@ FIB_DESTINATION: Final = 2
 FIB_ADDRESS_TYPE: Final = 3
 LOCAL_ADDRESS: Final = 2
 CT_TIMEOUT_OBJECT: Final = 7
+TCP_OPTIONS: Final = 1
+MSS_OPTION: Final = 2
 
 
 class PacketMetadataKey(enum.IntEnum):
@@ -160,6 +162,17 @@ class LoadPacketBytes:
 
     def attributes(self) -> bytes:
         return u32(1, self.register) + u32(2, self.base) + u32(3, self.offset) + u32(4, self.length)
+
+
+@dataclass(frozen=True)
+class ClampMss:
+    """Lowers a TCP packet's maximum segment size option to the 2 bytes in a register. The kernel never raises it."""
+
+    register: int = FIRST_REGISTER
+    name: ClassVar[str] = "exthdr"
+
+    def attributes(self) -> bytes:
+        return u8(2, MSS_OPTION) + u32(3, 2) + u32(4, 2) + u32(6, TCP_OPTIONS) + u32(7, self.register)
 
 
 @dataclass(frozen=True)

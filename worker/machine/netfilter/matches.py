@@ -57,10 +57,16 @@ LOAD_DESTINATION: Final = (
     destination_port(FIRST_WORD + 2),
 )
 """Loads a packet's destination address, protocol and port, in the layout of `destination_key`."""
+LOAD_PORT: Final = (LoadPacketMetadata(PacketMetadataKey.PROTOCOL, FIRST_WORD), destination_port(FIRST_WORD + 1))
+"""Loads a packet's protocol and destination port, in the layout of `protocol_port_key`."""
 
 
 def destination_key(address: IPv4Address, protocol: int, port: int) -> bytes:
-    return address.packed + pad(bytes((protocol,))) + pad(port.to_bytes(2, "big"))
+    return address.packed + protocol_port_key(protocol, port)
+
+
+def protocol_port_key(protocol: int, port: int) -> bytes:
+    return pad(bytes((protocol,))) + pad(port.to_bytes(2, "big"))
 
 
 def endpoint(address: IPv4Address, port: int) -> bytes:
@@ -109,6 +115,10 @@ def not_out_interface(prefix: str) -> Expressions:
 
 def source_within(subnet: IPv4Network) -> Expressions:
     return source(), MaskRegister(subnet.netmask.packed), CompareRegister(subnet.network_address.packed)
+
+
+def destination_within(subnet: IPv4Network) -> Expressions:
+    return destination(), MaskRegister(subnet.netmask.packed), CompareRegister(subnet.network_address.packed)
 
 
 def destination_translated() -> Expressions:

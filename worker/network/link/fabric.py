@@ -10,7 +10,7 @@ import os
 import socket
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Final
 
 import structlog
@@ -20,7 +20,7 @@ from swarmpy.model.network import derive_mac_address
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.network.link import forwarding, messages, mtu, names, offload, sysctl
 from swarmpy.worker.network.link.forwarding import ForwardingEntries, ForwardingEntriesDiff, Neighbour, RemoteEndpoint
-from swarmpy.worker.network.link.paths import NodeNetworkConfig
+from swarmpy.worker.network.link.paths import MeshUnderlay, NodeNetworkConfig
 from swarmpy.worker.network.link.request import Request
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
 from swarmpy.worker.network.link.veth import VethPair, configure
@@ -67,11 +67,16 @@ class _ConfiguredNetwork:
     mtu: int
     bridge: int
     tunnel: int
+    mesh: MeshUnderlay | None
     entries: ForwardingEntries | None = None
 
 
 class BridgeAndVxlanManager:
-    """Manages the bridges and tunnels of a node's networks. All methods are idempotent."""
+    """Manages the bridges and tunnels of a node's networks. All methods are idempotent.
+
+    Attributes:
+        mesh: if set, tunnels use it instead of the data address and its link. `ensure` applies a change to a network.
+    """
 
     def __init__(self, host: RtnetlinkSocket, config: NodeNetworkConfig) -> None:
         """Create the manager.
@@ -81,6 +86,7 @@ class BridgeAndVxlanManager:
         """
         self._host = host
         self._config = config
+        self.mesh: MeshUnderlay | None = None
         self._rtnl: RtnetlinkSocket | None = None
         self._networks: dict[str, _ConfiguredNetwork] = {}
 
@@ -97,14 +103,14 @@ class BridgeAndVxlanManager:
             SwarmError: INVALID_ARGUMENT if the VNI is out of range; FAILED_PRECONDITION if it is in use on this host.
         """
         known = self._networks.get(segment.network_id)
-        if known is not None and known.segment == segment:
+        if known is not None and (known.segment, known.mesh) == (segment, self.mesh):
             return known.mtu
         if segment.vxlan and segment.vni not in _VNIS:
             raise invalid(f"the network {segment.network_id} has VXLAN ID {segment.vni}, which is outside 1-16777215")
         own = self._open()
-        effective_mtu = mtu.for_network(
-            segment.mtu, self._underlay_mtu(), tunnelled=segment.vxlan, encrypted=segment.encrypted
-        )
+        underlay_mtu = self._underlay_mtu() if self.mesh is None else self.mesh.mtu
+        uses_esp = segment.encrypted and self.mesh is None
+        effective_mtu = mtu.for_network(segment.mtu, underlay_mtu, tunnelled=segment.vxlan, encrypted=uses_esp)
         if segment.mtu > effective_mtu:
             log.warning("network_mtu_reduced", network=segment.network_id, wanted=segment.mtu, mtu=effective_mtu)
         name = names.bridge(segment.network_id)
@@ -112,7 +118,7 @@ class BridgeAndVxlanManager:
         bridge = own.index(name)
         own.run(messages.set_link(bridge, f"set up the bridge {name}", up=True, mtu=effective_mtu))
         tunnel = self._ensure_tunnel(own, segment, bridge, effective_mtu) if segment.vxlan else 0
-        self._networks[segment.network_id] = _ConfiguredNetwork(segment, effective_mtu, bridge, tunnel)
+        self._networks[segment.network_id] = _ConfiguredNetwork(segment, effective_mtu, bridge, tunnel, self.mesh)
         return effective_mtu
 
     def remove(self, network_id: str) -> None:
@@ -174,7 +180,9 @@ class BridgeAndVxlanManager:
         network = self._network(network_id)
         if not network.tunnel:
             return ForwardingEntriesDiff(ForwardingEntries(), ForwardingEntries())
-        remote_neighbours = [n for n in neighbours if n.node_address != self._config.data_address]
+        self.ensure(network.segment)  # a tunnel must never pair its old source address with new destinations
+        network = self._network(network_id)
+        remote_neighbours = [n for n in neighbours if n.node_address != self._source]
         wanted = forwarding.build_entries(
             remote_neighbours, port=self._config.tunnel_port(encrypted=network.segment.encrypted)
         )
@@ -219,6 +227,11 @@ class BridgeAndVxlanManager:
             raise precondition(f"the network {network_id} is not on this node yet")
         return network
 
+    @property
+    def _source(self) -> IPv4Address:
+        """The source address of this node's VXLAN packets."""
+        return self._config.data_address if self.mesh is None else self.mesh.address
+
     def _underlay_mtu(self) -> int:
         """Return the MTU of the link that has the node's data address."""
         addresses = [messages.read_address(row) for row in self._host.dump(messages.dump(messages.GET_ADDRESS))]
@@ -233,8 +246,8 @@ class BridgeAndVxlanManager:
     ) -> int:
         """Create or repair a network's VXLAN device, attach it to the bridge, and return its index."""
         name = names.tunnel(segment.network_id)
-        port = forwarding.tunnel_port(self._config.tunnel_port(encrypted=segment.encrypted), self._config.data_address)
-        wanted = messages.Vxlan(segment.vni, port, self._config.data_address)
+        port = forwarding.tunnel_port(self._config.tunnel_port(encrypted=segment.encrypted), self._source)
+        wanted = messages.Vxlan(segment.vni, port, self._source)
         existing = own.get(name)
         if existing is not None and messages.read_vxlan(existing) != wanted:
             own.run(messages.delete_link(messages.link_index(existing), name))

@@ -23,7 +23,7 @@ from swarmpy.files import make_directory, write_atomic
 from swarmpy.model.network import derive_mac_address
 from swarmpy.worker.network.link import messages, mtu, names, routing, sysctl
 from swarmpy.worker.network.link.leases import AddressLeaseStore
-from swarmpy.worker.network.link.paths import NodeNetworkConfig
+from swarmpy.worker.network.link.paths import MeshUnderlay, NodeNetworkConfig
 from swarmpy.worker.network.link.pool import POOLS, HostRoutes, SubnetAddressLeases, conflicting_networks, pick_subnet
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
 from swarmpy.worker.network.link.veth import LocalNetworkAddress, VethPair, configure
@@ -54,7 +54,12 @@ class EgressGateway:
 
 
 class EgressLinkManager:
-    """Manages the egress links of all tasks on a node. All methods are idempotent."""
+    """Manages the egress links of all tasks on a node. All methods are idempotent.
+
+    Attributes:
+        mesh: if set, tasks get a route to it with its MTU. They then fragment large datagrams themselves, while their
+            other traffic keeps the link's MTU.
+    """
 
     def __init__(
         self,
@@ -84,6 +89,7 @@ class EgressLinkManager:
         self._lease_directory = AddressLeaseStore(config.leases)
         self._leases: SubnetAddressLeases | None = None
         self._mtu = mtu.ETHERNET
+        self.mesh: MeshUnderlay | None = None
 
     def gateway(self) -> EgressGateway:
         """Return the node's gateway, creating it on first use.
@@ -137,7 +143,9 @@ class EgressLinkManager:
         name = names.host_end(self._config.key, task_id)
         # If the default route is via a LAN, route the node's address here: a macvlan cannot reach its parent.
         routed = _DEFAULT if default_route else IPv4Network(self._config.data_address)
-        index = configure(self._rtnl, veth, name, beyond=None if routed.is_loopback else routed, homes=homes)
+        index = configure(
+            self._rtnl, veth, name, beyond=None if routed.is_loopback else routed, homes=homes, mesh=self.mesh
+        )
         sysctl.write(_host_end_settings(name), missing_ok=True)
         self._rtnl.run(
             messages.new_address(index, IPv4Interface(gateway.address.ip), name),

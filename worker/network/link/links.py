@@ -17,7 +17,7 @@ from swarmpy.worker.network.link.fabric import BridgeAndVxlanManager, NetworkDev
 from swarmpy.worker.network.link.forwarding import ForwardingEntriesDiff, Neighbour
 from swarmpy.worker.network.link.gateway import EgressGateway, EgressLinkManager
 from swarmpy.worker.network.link.macvlan import MacvlanManager
-from swarmpy.worker.network.link.paths import NodeNetworkConfig
+from swarmpy.worker.network.link.paths import MeshUnderlay, NodeNetworkConfig
 from swarmpy.worker.network.link.pool import POOLS
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
 from swarmpy.worker.network.link.veth import LocalNetworkAddress, VethPair
@@ -138,6 +138,12 @@ class NetworkLinkManager:
         self._egress.delete_link(task_id)
 
     # -- networks -----------------------------------------------------------------------------------------------
+
+    def set_mesh(self, mesh: MeshUnderlay | None) -> bool:
+        """Set the mesh that carries tasks' packets, and return whether it changed. Tasks must then be joined again."""
+        before = self._fabric.mesh
+        self._fabric.mesh = self._egress.mesh = mesh
+        return before != mesh
 
     def ensure_network(self, segment: NetworkDeviceConfig) -> int:
         """Create or update a network on this node, so that tasks can join it, and return its MTU here."""

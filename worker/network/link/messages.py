@@ -71,8 +71,11 @@ _ADDRESS_LOCAL: Final = 2
 _ROUTE_DESTINATION: Final = 1
 _ROUTE_LINK: Final = 4
 _ROUTE_GATEWAY: Final = 5
+_ROUTE_METRIC: Final = 6
 _ROUTE_SOURCE: Final = 7
+_ROUTE_PROPERTIES: Final = 8
 _ROUTE_TABLE: Final = 15
+_PROPERTY_MTU: Final = 2
 _NEIGHBOUR_ADDRESS: Final = 1
 _NEIGHBOUR_LINK_ADDRESS: Final = 2
 _NEIGHBOUR_PORT: Final = 6
@@ -85,6 +88,7 @@ _SCOPE_UNIVERSE: Final = 0
 _SCOPE_LINK: Final = 253
 _SCOPE_NOWHERE: Final = 255  # matches any scope in a deletion
 _UNICAST: Final = 1
+_UNREACHABLE: Final = 7
 # NUD_NOARP | NUD_REACHABLE: what iproute2 calls `static`, as opposed to the bridge's own addresses.
 _STATIC: Final = 0x40 | 0x02
 _PERMANENT: Final = 0x80
@@ -115,6 +119,7 @@ class Route:
     destination: IPv4Network
     index: int
     near: bool = False
+    metric: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,6 +246,7 @@ def new_route(
     *,
     gateway: IPv4Address | None = None,
     source: IPv4Address | None = None,
+    mtu: int = 0,
 ) -> Request:
     """Return the request that adds a route through a link, replacing any with the same destination and metric."""
     attributes = [_number(_ROUTE_TABLE, _TABLE_MAIN), _number(_ROUTE_LINK, index)]
@@ -250,6 +256,8 @@ def new_route(
         attributes.append(attribute(_ROUTE_GATEWAY, gateway.packed))
     if source is not None:
         attributes.append(attribute(_ROUTE_SOURCE, source.packed))
+    if mtu:
+        attributes.append(nested(_ROUTE_PROPERTIES, _number(_PROPERTY_MTU, mtu)))
     scope = _SCOPE_LINK if gateway is None else _SCOPE_UNIVERSE
     body = _ROUTE.pack(socket.AF_INET, destination.prefixlen, _TABLE_MAIN, _PROTOCOL_STATIC, scope, _UNICAST)
     data = netlink_request(NEW_ROUTE, NLM_F_CREATE | NLM_F_REPLACE, body, *attributes)
@@ -262,6 +270,19 @@ def delete_route(destination: IPv4Network, index: int, name: str) -> Request:
     body = _ROUTE.pack(socket.AF_INET, destination.prefixlen, _TABLE_MAIN, 0, _SCOPE_NOWHERE, 0)
     data = netlink_request(DEL_ROUTE, 0, body, where, attribute(_ROUTE_DESTINATION, destination.network_address.packed))
     return Request(data, f"delete the route to {destination} via {name}", frozenset({errno.ESRCH}))
+
+
+def unreachable_route(destination: IPv4Network, metric: int, *, delete: bool = False) -> Request:
+    """Return the request that adds or deletes a route which rejects packets. It depends on no link."""
+    body = _ROUTE.pack(
+        socket.AF_INET, destination.prefixlen, _TABLE_MAIN, _PROTOCOL_STATIC, _SCOPE_UNIVERSE, _UNREACHABLE
+    )
+    where = attribute(_ROUTE_DESTINATION, destination.network_address.packed) + _number(_ROUTE_METRIC, metric)
+    if delete:
+        data = netlink_request(DEL_ROUTE, 0, body, where)
+        return Request(data, f"delete the unreachable route to {destination}", frozenset({errno.ESRCH}))
+    data = netlink_request(NEW_ROUTE, NLM_F_CREATE | NLM_F_EXCL, body, where)
+    return Request(data, f"add the unreachable route to {destination}", frozenset({errno.EEXIST}))
 
 
 def tunnel_entry(index: int, mac: str, node: IPv4Address, port: int = 0, *, delete: bool = False) -> Request:
@@ -345,7 +366,7 @@ def read_route(message: bytes) -> Route | None:
     if (_value(row, _ROUTE_TABLE) or table) != _TABLE_MAIN:
         return None
     destination = IPv4Network((row.get(_ROUTE_DESTINATION, bytes(4)), length))
-    return Route(destination, _value(row, _ROUTE_LINK), near=protocol == _PROTOCOL_KERNEL)
+    return Route(destination, _value(row, _ROUTE_LINK), protocol == _PROTOCOL_KERNEL, _value(row, _ROUTE_METRIC))
 
 
 def neighbour_index(message: bytes) -> int:

@@ -12,6 +12,7 @@ FABRIC: Final = "fabric"
 
 COMMON_PREFIX: Final = "sp"
 """The name prefix shared by all nodes' links in the host namespace."""
+MESH_PREFIX: Final = f"{COMMON_PREFIX}mesh"
 
 _DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 _TASK_DIGITS: Final = 7
@@ -28,6 +29,11 @@ def prefix(key: str) -> str:
 def anchor(key: str) -> str:
     """Return the name of the device that holds a node's gateway address. The `-` keeps it distinct from veth names."""
     return f"{prefix(key)}-0"
+
+
+def mesh(key: str) -> str:
+    """Return the name of a node's WireGuard device. It lacks the node's `prefix`, which marks links to tasks."""
+    return f"{MESH_PREFIX}{key[:6]}"
 
 
 def host_end(key: str, task_id: str) -> str:

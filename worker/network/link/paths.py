@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +38,15 @@ def save_vxlan_port(state_dir: Path, port: int) -> None:
         write_atomic(state_dir / _VXLAN_PORT_FILE, str(port).encode())
     except SwarmError as error:  # a full disk; the cluster resends the port after a restart
         _log.warning("vxlan_port_save_failed", error=error.message)
+
+
+@dataclass(frozen=True, slots=True)
+class MeshUnderlay:
+    """The mesh as the carrier of tasks' packets: its range, this node's address in it, and its MTU."""
+
+    subnet: IPv4Network
+    address: IPv4Address
+    mtu: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.worker.network.link import messages, names
+from swarmpy.worker.network.link.paths import MeshUnderlay
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
 
 
@@ -46,6 +47,7 @@ def configure(
     beyond: IPv4Network | None = None,
     master: int = 0,
     homes: Iterable[LocalNetworkAddress] = (),
+    mesh: MeshUnderlay | None = None,
 ) -> int:
     """Create a veth pair, configure its end in the task's namespace, and return the index of the outer end.
 
@@ -54,6 +56,7 @@ def configure(
     Args:
         beyond: the network to route via `veth.gateway`; 0.0.0.0/0 for the default route.
         homes: node-local networks whose gateway is routed over this link, from the task's address on them.
+        mesh: a range to route via `veth.gateway` with a smaller MTU.
 
     Raises:
         SwarmError: NOT_FOUND if the task has no namespace; or the kernel rejects a request.
@@ -70,6 +73,9 @@ def configure(
                 requests.append(messages.new_route(IPv4Network(veth.gateway), inner, veth.inner))
             if beyond is not None:
                 requests.append(messages.new_route(beyond, inner, veth.inner, gateway=veth.gateway))
+            if mesh is not None:
+                size = min(mesh.mtu, veth.mtu)
+                requests.append(messages.new_route(mesh.subnet, inner, veth.inner, gateway=veth.gateway, mtu=size))
         for local_address in homes:
             gateway = IPv4Network(local_address.gateway.ip)
             requests.append(messages.new_route(gateway, inner, veth.inner, source=local_address.address))
@@ -78,10 +84,15 @@ def configure(
 
 
 def _ensure_pair(rtnl: RtnetlinkSocket, task: RtnetlinkSocket, veth: VethPair, outer: str, master: int) -> int:
-    """Create the veth pair unless both its ends exist, and return the index of the outer end."""
-    index = rtnl.find(outer)
+    """Create the veth pair unless both its ends exist, set its MTU, and return the index of the outer end."""
+    existing = rtnl.get(outer)
+    index = 0 if existing is None else messages.link_index(existing)
     inner = task.get(veth.inner) if index else None
-    if inner is not None and messages.read_link(inner).peer == index:
+    if existing is not None and inner is not None and messages.read_link(inner).peer == index:
+        if messages.read_link(existing).mtu != veth.mtu:
+            # The outer end comes last, because it tells whether this was done: the task may change its own end.
+            task.run(messages.set_link(messages.link_index(inner), f"set the MTU of {veth.inner}", mtu=veth.mtu))
+            rtnl.run(messages.set_link(index, f"set the MTU of {outer}", mtu=veth.mtu))
         return index
     if index:
         # A stale pair: its inner end has another name, or is in a namespace that is no longer this task's.

@@ -1,4 +1,4 @@
-"""Accept rules for task traffic in firewalld's table, which otherwise rejects forwarding from unzoned interfaces.
+"""Accept rules for a node's traffic in firewalld's table, which otherwise rejects packets from unzoned interfaces.
 
 firewalld's policies are evaluated first, so the administrator's global restrictions still apply. If our interfaces have
 been assigned to a zone, no rules are added. A firewalld reload deletes the rules, and the next periodic check restores
@@ -13,13 +13,12 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import INET, NftBatch
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, Counter, NftVerdict, NftVerdictCode
-from swarmpy.worker.machine.netfilter.matches import in_interface, out_interface
+from swarmpy.worker.machine.netfilter.matches import in_interface
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.nft.host_table import OUT_OF_SYNC_CODES
+from swarmpy.worker.network.nft.openings import FirewallOpening
 
 TABLE: Final = "firewalld"
-CHAIN: Final = "filter_FORWARD"
-POLICIES: Final = "filter_FORWARD_POLICIES_pre"
 _ZONES: Final = "ZONES"
 
 
@@ -28,13 +27,15 @@ class Firewalld:
 
     Args:
         sock: a netfilter socket in the host's network namespace.
-        prefix: the name prefix of the tasks' host-side veth ends.
+        prefix: the name prefix of the node's interfaces.
     """
 
-    def __init__(self, sock: Netfilter, mark: str, prefix: str) -> None:
+    def __init__(self, sock: Netfilter, mark: str, prefix: str, opening: FirewallOpening) -> None:
         self._sock = sock
         self._mark = mark
         self._prefix = prefix
+        self._opening = opening
+        self._chain = f"filter_{opening.chain}"
 
     def ensure(self) -> tuple[str, ...]:
         """Add the rules if they are missing. Return messages explaining why that is not possible, if so.
@@ -43,27 +44,27 @@ class Firewalld:
             SwarmError: the kernel rejects the change.
         """
         chains = {row.name for row in dump.chains(self._sock, INET) if row.table == TABLE}
-        if CHAIN not in chains:
+        if self._chain not in chains:
             return ()
         batch = NftBatch(family=INET)
         # In reverse order, because each rule is inserted at the top.
         if not any(self._is_zoned(name) for name in chains if _ZONES in name):
-            for match in (out_interface(self._prefix), in_interface(self._prefix)):
-                batch.add_rule(TABLE, CHAIN, *match, Counter(), ACCEPT, comment=self._mark, after=0)
-            if POLICIES in chains:
-                jump = (*in_interface(self._prefix), NftVerdict(NftVerdictCode.JUMP, POLICIES))
-                batch.add_rule(TABLE, CHAIN, *jump, comment=self._mark, after=0)
+            for match in reversed(self._opening.matches(self._prefix)):
+                batch.add_rule(TABLE, self._chain, *match, Counter(), ACCEPT, comment=self._mark, after=0)
+            if (policies := f"{self._chain}_POLICIES_pre") in chains:
+                jump = (*in_interface(self._prefix), NftVerdict(NftVerdictCode.JUMP, policies))
+                batch.add_rule(TABLE, self._chain, *jump, comment=self._mark, after=0)
         existing = self._ours()
         if len(existing) == len(batch.requests):
             return ()
         for rule in existing:
-            batch.delete_rule(TABLE, CHAIN, rule.handle)
+            batch.delete_rule(TABLE, self._chain, rule.handle)
         try:
             self._sock.commit(batch)
         except SwarmError as error:
             if error.code is Code.PERMISSION_DENIED:
                 return (
-                    "firewalld rejects outbound task traffic and does not let other programs change its rules; run "
+                    f"firewalld rejects {self._opening.traffic} and does not let other programs change its rules; run "
                     f"`firewall-cmd --permanent --zone=trusted --add-interface={self._prefix}+` and `firewall-cmd "
                     "--reload`",
                 )
@@ -76,11 +77,11 @@ class Firewalld:
         """Remove the rules, if any."""
         batch = NftBatch(family=INET)
         for rule in self._ours():
-            batch.delete_rule(TABLE, CHAIN, rule.handle)
+            batch.delete_rule(TABLE, self._chain, rule.handle)
         self._sock.commit(batch)
 
     def _ours(self) -> list[dump.NftRuleInfo]:
-        return [rule for rule in dump.rules(self._sock, TABLE, CHAIN, INET) if rule.comment == self._mark]
+        return [rule for rule in dump.rules(self._sock, TABLE, self._chain, INET) if rule.comment == self._mark]
 
     def _is_zoned(self, chain: str) -> bool:
         """Return whether a chain assigns our interfaces to a zone."""

@@ -2,7 +2,7 @@
 
 A packet dropped by one base chain cannot be accepted by another, so the rules must go into the chain that drops:
 iptables' FORWARD. They are added over netlink for nftables, and with the iptables program for legacy tables. firewalld
-has its own table (see `firewalld`).
+has its own table (see `firewalld`). The same goes for INPUT and the packets that arrive through the mesh.
 
 The rules go right after Docker's jump to DOCKER-USER, so the administrator's restrictions there still apply. A
 restarted Docker inserts its rules above ours, but none of them match our interfaces.
@@ -15,14 +15,14 @@ from itertools import takewhile
 from typing import Final
 
 from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import IPV4, NetfilterHook, NftBatch
+from swarmpy.worker.machine.netfilter.batch import IPV4, NftBatch
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, Counter
-from swarmpy.worker.machine.netfilter.matches import in_interface, out_interface
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.nft import firewalld
 from swarmpy.worker.network.nft.firewalld import Firewalld
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
+from swarmpy.worker.network.nft.openings import TASK_FORWARDING, FirewallOpening
 
 TABLE: Final = "filter"
 CHAIN: Final = "FORWARD"
@@ -32,42 +32,54 @@ POLICY_DROP: Final = 0
 
 
 class ForwardChainRules:
-    """One node's FORWARD accept rules, identified by the comment `swarmpy_<key>`.
+    """One node's accept rules in other firewalls, identified by the comment `swarmpy_<key>`.
 
     Args:
         sock: a netfilter socket in the host's network namespace.
         key: the node's key.
-        prefix: the name prefix of the tasks' host-side veth ends.
+        prefix: the name prefix of the node's interfaces.
         legacy: the host's iptables-legacy tables.
+        opening: the traffic to accept.
     """
 
-    def __init__(self, sock: Netfilter, key: str, prefix: str, *, legacy: LegacyIptables) -> None:
+    def __init__(
+        self,
+        sock: Netfilter,
+        key: str,
+        prefix: str,
+        *,
+        legacy: LegacyIptables,
+        opening: FirewallOpening = TASK_FORWARDING,
+    ) -> None:
         self._sock = sock
         self._mark = f"swarmpy_{key}"
         self._prefix = prefix
         self._legacy = legacy
-        self._firewalld = Firewalld(sock, self._mark, prefix)
+        self._opening = opening
+        self._chain = opening.chain
+        self._matches = opening.matches(prefix)
+        self._firewalld = Firewalld(sock, self._mark, prefix, opening)
 
     def ensure(self) -> tuple[str, ...]:
         """Add the rules where they are missing. Call this periodically, because Docker may start later.
 
         Returns:
-            Messages about firewalls that still drop task traffic.
+            Messages about firewalls that still drop the traffic.
 
         Raises:
             SwarmError: the kernel rejects the change.
         """
-        rules = dump.rules(self._sock, TABLE, CHAIN)
-        forward = self._forward_chain()
-        if forward is not None and [rule.comment for rule in rules].count(self._mark) != 2:
+        rules = dump.rules(self._sock, TABLE, self._chain)
+        is_complete = [rule.comment for rule in rules].count(self._mark) == len(self._matches)
+        if self._iptables_chain() is not None and not is_complete:
             batch = NftBatch()
             self._delete(batch, rules)
             above = next((rule.handle for rule in rules if USER_CHAIN in rule.goes_to), 0)
-            for match in (in_interface(self._prefix), out_interface(self._prefix)):
-                batch.add_rule(TABLE, CHAIN, *match, Counter(), ACCEPT, comment=self._mark, after=above)
+            for match in self._matches:
+                batch.add_rule(TABLE, self._chain, *match, Counter(), ACCEPT, comment=self._mark, after=above)
             self._sock.commit(batch)
         return (
-            *self._legacy.ensure(self._mark, self._prefix),
+            *self._legacy.ensure(self._mark, self._prefix, self._opening),
             *self._firewalld.ensure(),
             *self._blocking_chain_messages(),
         )
@@ -75,37 +87,41 @@ class ForwardChainRules:
     def remove(self) -> None:
         """Remove the rules, if any."""
         batch = NftBatch()
-        self._delete(batch, dump.rules(self._sock, TABLE, CHAIN))
+        self._delete(batch, dump.rules(self._sock, TABLE, self._chain))
         self._sock.commit(batch)
-        self._legacy.remove(self._mark)
+        self._legacy.remove(self._mark, self._opening)
         self._firewalld.remove()
 
     def _delete(self, batch: NftBatch, rules: list[dump.NftRuleInfo]) -> None:
         for rule in rules:
             if rule.comment == self._mark:
-                batch.delete_rule(TABLE, CHAIN, rule.handle)
+                batch.delete_rule(TABLE, self._chain, rule.handle)
 
-    def _forward_chain(self) -> dump.NftChainInfo | None:
-        return next((row for row in dump.chains(self._sock) if (row.table, row.name) == (TABLE, CHAIN)), None)
+    def _iptables_chain(self) -> dump.NftChainInfo | None:
+        return next((row for row in dump.chains(self._sock) if (row.table, row.name) == (TABLE, self._chain)), None)
 
     def _blocking_chain_messages(self) -> Iterator[str]:
-        """Yield a message for each other forward chain that drops by default, and has no rules for our interfaces."""
+        """Yield a message for each other chain that drops by default, and has no rules for our interfaces."""
+        keywords = ("iifname", "oifname") if self._opening.includes_outgoing else ("iifname",)
+        missing = "; ".join(f'{keyword} "{self._prefix}*" accept' for keyword in keywords)
         for family, number in FAMILIES.items():
             for row in dump.chains(self._sock, number):
-                if row.hook != NetfilterHook.FORWARD or (family, row.table, row.name) == ("ip", TABLE, CHAIN):
+                if row.hook != self._opening.hook or (family, row.table, row.name) == ("ip", TABLE, self._chain):
                     continue
                 rules = dump.rules(self._sock, row.table, row.name, number)
                 reachable = [*takewhile(lambda rule: not rule.drops_all, rules)]
                 has_final_drop = len(reachable) < len(rules)
                 is_firewalld = row.table == firewalld.TABLE  # `Firewalld` reports on that one
                 drops = row.policy == POLICY_DROP or (has_final_drop and not is_firewalld)
-                if drops and sum(map(self._matches_our_links, reachable)) < 2:  # one rule per direction
+                if drops and sum(map(self._matches_our_links, reachable)) < len(keywords):
                     yield (
-                        f"chain {row.name} of the nf_tables table {family} {row.table} drops forwarded packets by "
-                        f"default, including those of tasks; {'insert at its top' if has_final_drop else 'add to it'}: "
-                        f'iifname "{self._prefix}*" accept; oifname "{self._prefix}*" accept'
+                        f"chain {row.name} of the nf_tables table {family} {row.table} drops {self._opening.packets}; "
+                        f"{'insert at its top' if has_final_drop else 'add to it'}: {missing}"
                     )
 
     def _matches_our_links(self, rule: dump.NftRuleInfo) -> bool:
-        """Return whether a rule names this node's interfaces, or those of any node (`sp*`)."""
-        return not {self._prefix.encode(), COMMON_PREFIX.encode()}.isdisjoint(rule.compared)
+        """Return whether a rule names this node's interfaces, or more, such as those of any node (`sp*`)."""
+        compared = (value.rstrip(b"\0") for value in rule.compared)
+        return any(
+            name.startswith(COMMON_PREFIX.encode()) and self._prefix.encode().startswith(name) for name in compared
+        )

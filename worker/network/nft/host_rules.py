@@ -50,8 +50,10 @@ from swarmpy.worker.machine.netfilter.expressions import (
 )
 from swarmpy.worker.machine.netfilter.matches import (
     LOAD_DESTINATION,
+    LOAD_PORT,
     PROTOCOLS,
     UDP,
+    Expressions,
     destination,
     destination_key,
     destination_local,
@@ -128,17 +130,19 @@ class EgressConfig:
         pool: the tasks' subnet.
         tunnel_ports: the UDP ports on which the node receives VXLAN traffic.
         is_router: whether the host also forwards traffic unrelated to tasks.
+        tunnel_device: the only device from which VXLAN traffic is accepted; empty for any.
     """
 
     prefix: str
     pool: IPv4Network
     tunnel_ports: tuple[int, ...] = (VXLAN_PORT,)
     is_router: bool = True
+    tunnel_device: str = ""
 
     def comment(self) -> str:
         """Return the table comment that identifies this configuration. A table with another comment is outdated."""
         suffix = "" if self.is_router else ", no others"
-        tunnels = ", ".join(map(str, self.tunnel_ports))
+        tunnels = ", ".join(map(str, self.tunnel_ports)) + (" on the mesh" if self.tunnel_device else "")
         return f"swarmpy layout {LAYOUT}, links {self.prefix}*{suffix}, addresses {self.pool}, tunnels {tunnels}"
 
 
@@ -197,11 +201,15 @@ def _add_raw(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: b
     for port in links.tunnel_ports:
         to_tunnel = (destination_port(FIRST_REGISTER), CompareRegister(port.to_bytes(2, "big")))
         batch.add_rule(table, "raw", *from_task, *protocol(UDP), *to_tunnel, DROP)
-        if knows_nodes:
-            # Other programs' tunnels may share the port, such as Docker's during a migration.
-            vni = LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _VNI_OFFSET, 1)
-            ours = (vni, MaskRegister(_OUR_VNI_BIT), CompareRegister(_OUR_VNI_BIT))
-            batch.add_rule(table, "raw", *protocol(UDP), *to_tunnel, *_NOT_A_NODE, *ours, *destination_local(), DROP)
+        # Other programs' tunnels may share the port, such as Docker's during a migration.
+        vni = LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _VNI_OFFSET, 1)
+        ours: Expressions = (vni, MaskRegister(_OUR_VNI_BIT), CompareRegister(_OUR_VNI_BIT), *destination_local())
+        if links.tunnel_device:  # WireGuard has authenticated the sender
+            batch.add_rule(
+                table, "raw", *protocol(UDP), *to_tunnel, *not_in_interface(links.tunnel_device), *ours, DROP
+            )
+        elif knows_nodes:
+            batch.add_rule(table, "raw", *protocol(UDP), *to_tunnel, *_NOT_A_NODE, *ours, DROP)
 
 
 def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: bool) -> None:
@@ -213,9 +221,8 @@ def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nod
     from_task = in_interface(links.prefix)
     batch.add_rule(table, chain, *from_task, *LOAD_DESTINATION, NftSetLookup(TASK_PORTS, FIRST_WORD), DROP)
     # A plain process on this node may listen on all addresses, including the task's gateway.
-    port = (LoadPacketMetadata(PacketMetadataKey.PROTOCOL, FIRST_WORD), destination_port(FIRST_WORD + 1))
     is_own = NftSetLookup(OWN_TASK_PORTS, FIRST_WORD)
-    batch.add_rule(table, chain, *from_task, *port, is_own, *destination_local(), DROP)
+    batch.add_rule(table, chain, *from_task, *LOAD_PORT, is_own, *destination_local(), DROP)
     # The task's own table rejects these with an error, but a program with a raw socket can bypass it.
     enclosed = (LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET))
     batch.add_rule(table, chain, *enclosed, destination(), NftSetLookup(GATEWAYS), ACCEPT)

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.worker.network.nft.openings import TASK_FORWARDING, FirewallOpening
 
 IN_USE: Final = Path("/proc/thread-self/net/ip_tables_names")
 PROGRAMS: Final = (("iptables-legacy",), ("/usr/sbin/iptables-legacy",), ("iptables",), ("/usr/sbin/iptables",))
 COMMAND_TIMEOUT_S: Final = 10
-CHAIN: Final = "FORWARD"
 USER_CHAIN: Final = "DOCKER-USER"
 
 
@@ -29,35 +29,36 @@ class LegacyIptables:
         self._programs = programs
         self._in_use = in_use
 
-    def ensure(self, mark: str, prefix: str) -> tuple[str, ...]:
-        """Add two accept rules with the comment `mark` to FORWARD, if it is in use. Return any error messages."""
+    def ensure(self, mark: str, prefix: str, opening: FirewallOpening = TASK_FORWARDING) -> tuple[str, ...]:
+        """Add accept rules with the comment `mark`, if the tables are in use. Return any error messages."""
         if not self.are_used():
             return ()
         try:
-            return self._ensure(mark, prefix)
+            return self._ensure(mark, prefix, opening)
         except SwarmError as error:  # timed out on the xtables lock, or iptables is broken
-            return (f"the host uses iptables-legacy, which may drop task traffic: {error.message}",)
+            return (f"the host uses iptables-legacy, which may drop {opening.traffic}: {error.message}",)
 
-    def _ensure(self, mark: str, prefix: str) -> tuple[str, ...]:
+    def _ensure(self, mark: str, prefix: str, opening: FirewallOpening) -> tuple[str, ...]:
         program = self._program()
         if program is None:
             return (
-                f"the host uses iptables-legacy, but the iptables program is not installed: if its {CHAIN} chain "
-                "drops packets, tasks have no network access; install iptables",
+                f"the host uses iptables-legacy, but the iptables program is not installed: if its {opening.chain} "
+                f"chain drops packets, {opening.traffic} is lost; install iptables",
             )
-        rules = [line for line in self._run(program, "-S", CHAIN) if line[0] == "-A"]
+        rules = [line for line in self._run(program, "-S", opening.chain) if line[0] == "-A"]
         ours = [line for line in rules if mark in line]
-        if len(ours) == 2:
+        directions = ("-o", "-i") if opening.includes_outgoing else ("-i",)
+        if len(ours) == len(directions):
             return ()
         self._delete(program, ours)
         rules = [line for line in rules if mark not in line]
         position = next((number for number, line in enumerate(rules, 1) if line[-2:] == ["-j", USER_CHAIN]), 0) + 1
-        for direction in ("-o", "-i"):
+        for direction in directions:
             args = (direction, f"{prefix}+", "-m", "comment", "--comment", mark, "-j", "ACCEPT")
-            self._run(program, "-I", CHAIN, str(position), *args)
+            self._run(program, "-I", opening.chain, str(position), *args)
         return ()
 
-    def remove(self, mark: str) -> None:
+    def remove(self, mark: str, opening: FirewallOpening = TASK_FORWARDING) -> None:
         """Remove the rules with the comment `mark`, if any.
 
         Raises:
@@ -65,7 +66,7 @@ class LegacyIptables:
         """
         program = self._program() if self.are_used() else None
         if program is not None:
-            self._delete(program, [line for line in self._run(program, "-S", CHAIN) if mark in line])
+            self._delete(program, [line for line in self._run(program, "-S", opening.chain) if mark in line])
 
     def _delete(self, program: Sequence[str], rules: Sequence[Sequence[str]]) -> None:
         for line in rules:

@@ -1,0 +1,178 @@
+"""The layout of the nftables table that confines the mesh's addresses to its device. Pure.
+
+    arrival     accepts the mesh's range only from the device, so that WireGuard has authenticated its sender
+    input       serves this node's task ports only to the mesh
+    forward     clamps the TCP MSS, and forwards only published ports to and from the device
+    translate   during a conversion, gives a connection the source address that suits its path
+    departure   drops whatever would leave on another link with a mesh address, whatever the routes say
+
+The host's firewall accepts everything from the device, and a container's packets leave with its node's address. So
+`forward` is what keeps containers from the ports that other nodes' firewalls close.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.model.endpoints import Transport
+from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, NftBatch, NftSet, NftSetField
+from swarmpy.worker.machine.netfilter.expressions import (
+    ACCEPT,
+    CT_ESTABLISHED,
+    CT_NEW,
+    CT_RELATED,
+    DROP,
+    FIRST_REGISTER,
+    FIRST_WORD,
+    ClampMss,
+    CompareRegister,
+    LoadConstant,
+    LoadPacketBytes,
+    MaskRegister,
+    NftSetLookup,
+    PacketHeaderLayer,
+    Reject,
+    SourceNat,
+)
+from swarmpy.worker.machine.netfilter.matches import (
+    LOAD_DESTINATION,
+    LOAD_PORT,
+    PROTOCOLS,
+    TCP,
+    UDP,
+    Expressions,
+    destination,
+    destination_key,
+    destination_translated,
+    destination_untranslated,
+    destination_within,
+    in_interface,
+    in_state,
+    not_in_interface,
+    out_interface,
+    protocol,
+    protocol_port_key,
+    source_port,
+    source_within,
+)
+from swarmpy.worker.network.link import names
+from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
+from swarmpy.worker.network.mesh.layout import MeshLayout
+
+LAYOUT: Final = 1
+"""Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
+INGRESS_PORTS: Final = "ingress_ports"
+HOST_MODE_PORTS: Final = "host_mode_ports"
+PRIVATE_PORTS: Final = "private_ports"
+FORMER_ADDRESSES: Final = "former_addresses"
+SETS: Final = (
+    NftSet(INGRESS_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
+    NftSet(HOST_MODE_PORTS, (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
+    NftSet(PRIVATE_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
+    NftSet(FORMER_ADDRESSES, (NftSetField.ADDRESS,)),
+)
+
+_LOOPBACK: Final = "lo\0"  # with the terminator, the match is exact
+_TCP_FLAGS: Final = 13
+_SYN: Final = b"\x02"
+_TCP_IP_HEADERS_BYTES: Final = 40
+
+
+def table_name(key: str) -> str:
+    return f"swarmpy_mesh_{key}"
+
+
+def table_comment(layout: MeshLayout) -> str:
+    """Return the comment that identifies the rules for `layout`. A table with another comment is outdated."""
+    former = f", formerly {layout.own_former_address}" if layout.former_addresses else ""
+    return f"swarmpy layout {LAYOUT}, {layout.address} in {layout.subnet}, port {layout.port}, mtu {layout.mtu}{former}"
+
+
+def set_keys(layout: MeshLayout, ports: GuardedPorts | None) -> dict[str, frozenset[bytes]]:
+    """Return the keys of the table's sets, by name. Without `ports`, the sets of ports are left out."""
+    others = (former for former, address in layout.former_addresses.items() if address != layout.address)
+    keys = {FORMER_ADDRESSES: frozenset(former.packed for former in others)}
+    if ports is not None:
+        for name, numbers in ((INGRESS_PORTS, ports.ingress), (PRIVATE_PORTS, ports.private)):
+            keys[name] = frozenset(protocol_port_key(_protocol(transport), port) for transport, port in numbers)
+        keys[HOST_MODE_PORTS] = frozenset(
+            destination_key(node, _protocol(transport), port) for node, transport, port in ports.host_mode
+        )
+    return keys
+
+
+def _protocol(transport: Transport) -> int:
+    return PROTOCOLS[transport.name.lower()]
+
+
+def add_layout(batch: NftBatch, key: str, layout: MeshLayout) -> None:
+    """Add the table of the node with this key to `batch`, with its chains and empty sets."""
+    table, device, tasks = table_name(key), names.mesh(key), names.prefix(key)
+    chains = {
+        "arrival": (NftBaseChain("filter", NetfilterHook.PREROUTING, -300), _arrival(layout, device, tasks)),
+        "input": (NftBaseChain("filter", NetfilterHook.INPUT, 0), _input(device)),
+        "forward": (NftBaseChain("filter", NetfilterHook.FORWARD, -1), _forward(layout, device, tasks)),
+        "departure": (NftBaseChain("filter", NetfilterHook.POSTROUTING, 300), _departure(layout, device, tasks)),
+    }
+    if layout.former_addresses:  # before the SNAT of published ports to the data address
+        chains["translate"] = (NftBaseChain("nat", NetfilterHook.POSTROUTING, 98), _translate(layout, device))
+    batch.add_table(table, table_comment(layout))
+    for nft_set in SETS:
+        batch.add_set(table, nft_set)
+    for chain, (base, rules) in chains.items():
+        batch.add_chain(table, chain, base)
+        for rule in rules:
+            batch.add_rule(table, chain, *rule)
+
+
+def _arrival(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:
+    return [
+        (*in_interface(device), ACCEPT),
+        (*in_interface(_LOOPBACK), ACCEPT),
+        (*source_within(layout.subnet), DROP),
+        (*destination_within(layout.subnet), *not_in_interface(tasks), DROP),
+    ]
+
+
+def _input(device: str) -> list[Expressions]:
+    # A plain process may listen on all addresses. Clients of its published port arrive here after DNAT.
+    direct = (*in_state(CT_NEW), *not_in_interface(device), *not_in_interface(_LOOPBACK), *destination_untranslated())
+    return [(*direct, *LOAD_PORT, NftSetLookup(PRIVATE_PORTS, FIRST_WORD), DROP)]
+
+
+def _forward(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:
+    is_syn = (*protocol(TCP), LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _TCP_FLAGS, 1), MaskRegister(_SYN))
+    clamp = (*is_syn, CompareRegister(_SYN), LoadConstant((layout.mtu - _TCP_IP_HEADERS_BYTES).to_bytes(2, "big")))
+    from_task = (*in_interface(tasks), *out_interface(device))
+    return [
+        (*out_interface(device), *clamp, ClampMss()),
+        (*in_interface(device), *clamp, ClampMss()),
+        (*in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT),
+        (*destination_translated(), ACCEPT),
+        (*from_task, *LOAD_PORT, NftSetLookup(INGRESS_PORTS, FIRST_WORD), ACCEPT),
+        (*from_task, *LOAD_DESTINATION, NftSetLookup(HOST_MODE_PORTS, FIRST_WORD), ACCEPT),
+        (*from_task, Reject()),
+        (*out_interface(device), DROP),
+        (*in_interface(device), DROP),
+    ]
+
+
+def _translate(layout: MeshLayout, device: str) -> list[Expressions]:
+    """Peers accept only this node's mesh address through the device, and only its former address elsewhere."""
+    rules: list[Expressions] = [(*out_interface(device), LoadConstant(layout.address.packed), SourceNat())]
+    if (former := layout.own_former_address) is not None:
+        as_before = (destination(), NftSetLookup(FORMER_ADDRESSES), LoadConstant(former.packed), SourceNat())
+        rules += [(*source_within(layout.subnet), *as_before), (*destination_translated(), *as_before)]
+    return rules
+
+
+def _departure(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:
+    from_wireguard = (*protocol(UDP), source_port(FIRST_REGISTER), CompareRegister(layout.port.to_bytes(2, "big")))
+    return [
+        (*out_interface(device), *from_wireguard, DROP),  # the tunnel would run through itself
+        (*out_interface(device), ACCEPT),
+        (*out_interface(_LOOPBACK), ACCEPT),
+        (*out_interface(tasks), ACCEPT),
+        (*source_within(layout.subnet), DROP),
+        (*destination_within(layout.subnet), DROP),
+    ]

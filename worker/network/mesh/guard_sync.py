@@ -1,0 +1,135 @@
+"""The control loop that keeps the mesh's guards in the kernel, and their ports in step with the endpoints.
+
+`guards` is imported lazily, because a node without a mesh does not need it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.errors import SwarmError
+from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S, SETTLE_S, watch_removals
+from swarmpy.worker.network.mesh.guard_ports import GuardedPorts, guarded_ports
+from swarmpy.worker.network.mesh.layout import MeshLayout
+from swarmpy.worker.network.view import NetworkView
+
+PORTS_INTERVAL_S: Final = 0.2
+"""The minimum time between two updates of the ports, each of which reads those of all tasks in the cluster."""
+_log = structlog.get_logger()
+
+
+class MeshGuardSync:
+    """Installs the guards, and restores them after external changes such as a firewall reload.
+
+    Attributes:
+        layout: the layout that is guarded; None without a mesh.
+        problems: messages about firewalls that drop the mesh's traffic, or about guards that cannot be restored.
+    """
+
+    def __init__(
+        self,
+        key: str,
+        layout: MeshLayout | None,
+        view: Callable[[], NetworkView],
+        on_check: Callable[[], None],
+        clock: Clock,
+    ) -> None:
+        """Create the loop.
+
+        Args:
+            key: the node's key.
+            view: returns the cluster's endpoints.
+            on_check: called whenever `problems` may have changed.
+        """
+        self._key, self._view, self._on_check, self._clock = key, view, on_check, clock
+        self.layout = layout
+        self.problems: tuple[str, ...] = ()
+        self._is_installed = False
+        self._ports: GuardedPorts | None = None
+        self._kernel = asyncio.Lock()
+        self._layout_set = asyncio.Event()
+        self._repair_needed = asyncio.Event()
+        self._endpoints_changed = asyncio.Event()
+
+    def wake(self) -> None:
+        """Notify the loop that the endpoints have changed."""
+        self._endpoints_changed.set()
+
+    async def set_layout(self, layout: MeshLayout | None) -> None:
+        """Install the guards for `layout`, or remove them if it is None.
+
+        Raises:
+            SwarmError: the kernel rejects a change.
+        """
+        async with self._kernel:
+            if layout is not None and (layout != self.layout or not self._is_installed):
+                await self._install(layout)
+            elif layout is None and self.layout is not None:
+                from swarmpy.worker.network.mesh.guards import remove_guards
+
+                await run_to_completion(asyncio.to_thread(remove_guards, self._key))
+                self._report(())
+            self.layout = layout
+        self._layout_set.set()
+        self.wake()
+
+    async def run(self) -> None:
+        """Maintain the guards until cancelled. They stay in the kernel afterwards."""
+        while self.layout is None:
+            self._layout_set.clear()
+            await self._layout_set.wait()
+        with watch_removals(self._repair_needed.set):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._repair())
+                group.create_task(self._follow_ports())
+
+    async def _repair(self) -> None:
+        while True:
+            self._repair_needed.clear()
+            async with self._kernel:
+                try:
+                    if self.layout is not None:
+                        await self._install(self.layout)
+                except SwarmError as error:
+                    self._report((f"the nftables rules of the mesh cannot be restored: {error.message}",))
+            await wait_with_timeout(self._clock, REPAIR_INTERVAL_S, self._repair_needed.wait())
+            await self._clock.sleep(SETTLE_S)
+
+    async def _install(self, layout: MeshLayout) -> None:
+        from swarmpy.worker.network.mesh.guards import install_guards
+
+        self._report(await run_to_completion(asyncio.to_thread(install_guards, self._key, layout, self._ports)))
+        self._is_installed = True
+
+    def _report(self, problems: tuple[str, ...]) -> None:
+        for message in problems:
+            if message not in self.problems:
+                _log.warning("mesh_firewall_problem", what=message)
+        self.problems = problems
+        self._on_check()
+
+    async def _follow_ports(self) -> None:
+        from swarmpy.worker.network.mesh.guards import set_guarded_ports
+
+        while True:
+            await self._endpoints_changed.wait()
+            self._endpoints_changed.clear()
+            async with self._kernel:
+                layout, view = self.layout, self._view()
+                if layout is None or not view.is_known:
+                    continue
+                ports = guarded_ports(view.services, view.host_ports, str(layout.address))
+                if ports != self._ports:
+                    self._ports = ports
+                    try:
+                        await run_to_completion(asyncio.to_thread(set_guarded_ports, self._key, layout, ports))
+                    except SwarmError as error:
+                        _log.warning("mesh_ports_update_failed", error=error.message)
+                        self._repair_needed.set()
+            await self._clock.sleep(PORTS_INTERVAL_S)

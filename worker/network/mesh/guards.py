@@ -1,0 +1,125 @@
+"""The guards that keep the mesh's traffic off other links, in the calling thread's network namespace. Blocking.
+
+There are two, because each can fail alone. An `unreachable` route takes over while the device is gone, and survives
+`nft flush ruleset`. The nftables table (`guard_rules`) also holds against routing policies and more specific routes.
+The kernel has all state, so the functions are idempotent.
+"""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Network
+
+import structlog
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.worker.machine.netfilter import dump
+from swarmpy.worker.machine.netfilter.batch import MessageType, NftBatch, NftSetElement
+from swarmpy.worker.machine.netfilter.sock import Netfilter, NetfilterSocket
+from swarmpy.worker.machine.routes import MESH_GUARD_METRIC
+from swarmpy.worker.network.link import messages, names
+from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
+from swarmpy.worker.network.mesh import guard_rules
+from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
+from swarmpy.worker.network.mesh.layout import MeshLayout
+from swarmpy.worker.network.nft.conntrack import Conntrack
+from swarmpy.worker.network.nft.forwarding import ForwardChainRules
+from swarmpy.worker.network.nft.host_table import delete_table
+from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
+from swarmpy.worker.network.nft.openings import MESH_INPUT
+
+_log = structlog.get_logger()
+
+
+def install_guards(key: str, layout: MeshLayout, ports: GuardedPorts | None = None) -> tuple[str, ...]:
+    """Install or repair the route, the table and the accept rules in other firewalls.
+
+    Args:
+        key: the node's key.
+        ports: None keeps those that the table has.
+
+    Returns:
+        Messages about firewalls that still drop what arrives through the mesh.
+
+    Raises:
+        SwarmError: the kernel rejects a change.
+    """
+    _set_route(layout.subnet)
+    with NetfilterSocket.open() as sock:
+        _sync_table(sock, key, layout, ports)
+        return _accept_rules(sock, key).ensure()
+
+
+def set_guarded_ports(key: str, layout: MeshLayout, ports: GuardedPorts) -> None:
+    """Update only the table, which is cheaper than `install_guards`.
+
+    Raises:
+        SwarmError: the kernel rejects the change.
+    """
+    with NetfilterSocket.open() as sock:
+        _sync_table(sock, key, layout, ports)
+
+
+def remove_guards(key: str) -> None:
+    """Remove all that `install_guards` has added, and the tracked connections to the mesh.
+
+    Raises:
+        SwarmError: the kernel rejects a change.
+    """
+    with NetfilterSocket.open() as sock, RtnetlinkSocket() as rtnl:
+        # A client's flow would keep its DNAT to a mesh address, and follow the default route in plaintext.
+        subnets = _guarded_subnets(rtnl)
+        for transport in ("tcp", "udp"):
+            Conntrack(sock).delete_flows(transport, lambda flow: any(flow.backend in subnet for subnet in subnets))
+        _accept_rules(sock, key).remove()
+        delete_table(sock, guard_rules.table_name(key))
+    _set_route(None)
+
+
+def _accept_rules(sock: Netfilter, key: str) -> ForwardChainRules:
+    return ForwardChainRules(sock, key, names.mesh(key), legacy=LegacyIptables(), opening=MESH_INPUT)
+
+
+def _set_route(subnet: IPv4Network | None) -> None:
+    """Make `subnet` the only one with a guard route."""
+    with RtnetlinkSocket() as rtnl:
+        existing = _guarded_subnets(rtnl)
+        if subnet is not None and subnet not in existing:
+            rtnl.run(messages.unreachable_route(subnet, MESH_GUARD_METRIC))
+        rtnl.run(*(messages.unreachable_route(old, MESH_GUARD_METRIC, delete=True) for old in existing - {subnet}))
+
+
+def _guarded_subnets(rtnl: RtnetlinkSocket) -> set[IPv4Network]:
+    routes = map(messages.read_route, rtnl.dump(messages.dump(messages.GET_ROUTE)))
+    return {route.destination for route in routes if route is not None and route.metric == MESH_GUARD_METRIC}
+
+
+def _sync_table(sock: Netfilter, key: str, layout: MeshLayout, ports: GuardedPorts | None) -> None:
+    """Update the table's sets, or replace the table if its rules are outdated. Either is one atomic batch."""
+    table = guard_rules.table_name(key)
+    existing = {nft_set.name: _read_keys(sock, table, nft_set.name) for nft_set in guard_rules.SETS}
+    wanted = existing | guard_rules.set_keys(layout, ports)
+    batch = NftBatch()
+    batch.add_table(table)  # so that the delete cannot fail
+    batch.delete_table(table)
+    guard_rules.add_layout(batch, key, layout)
+    rules = sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
+    comment = next((row.comment for row in dump.tables(sock) if row.name == table), None)
+    if comment == guard_rules.table_comment(layout) and dump.count_rules(sock, table) == rules:
+        batch = NftBatch()
+    else:
+        _log.info("mesh_guards_installed", was=comment, is_now=guard_rules.table_comment(layout))
+        existing = dict.fromkeys(existing, frozenset())
+    for name, keys in wanted.items():
+        batch.delete_elements(table, name, map(NftSetElement, sorted(existing[name] - keys)))
+        batch.add_elements(table, name, map(NftSetElement, sorted(keys - existing[name])))
+    if batch:
+        sock.commit(batch)
+
+
+def _read_keys(sock: Netfilter, table: str, name: str) -> frozenset[bytes]:
+    try:
+        return frozenset(element.key for element in dump.elements(sock, table, name))
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+        return frozenset()

@@ -1,0 +1,61 @@
+"""A node's place in the mesh, as its guards and overlay networks need it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network, ip_address
+
+from swarmpy.model.mesh import MeshConfig, MeshPeer
+from swarmpy.worker.network.link.forwarding import Neighbour
+
+
+@dataclass(frozen=True, slots=True)
+class MeshLayout:
+    """The mesh's range, UDP port and MTU, and this node's `address` in it.
+
+    Attributes:
+        carries_overlays: whether VXLAN runs between mesh addresses. In a conversion, all nodes start that when the
+            first one switches. A converted node has no IPsec, so the mesh is the only encryption that it shares with
+            the others, and a network must have one MTU on all nodes.
+        former_addresses: during a conversion, the mesh address for each node's data address outside the mesh.
+    """
+
+    subnet: IPv4Network
+    address: IPv4Address
+    port: int
+    mtu: int
+    carries_overlays: bool = True
+    former_addresses: Mapping[IPv4Address, IPv4Address] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, config: MeshConfig, own: MeshPeer, peers: Iterable[MeshPeer]) -> MeshLayout:
+        """Return the layout for the node `own`. `peers` may include it."""
+        nodes = (own, *peers) if config.is_converting else ()
+        pairs = ((ip_address(node.former_address), IPv4Address(node.address)) for node in nodes if node.former_address)
+        return cls(
+            IPv4Network(config.address_range),
+            IPv4Address(own.address),
+            config.port,
+            config.mtu,
+            carries_overlays=not config.is_converting or any(node.is_active for node in nodes),
+            former_addresses={former: address for former, address in pairs if isinstance(former, IPv4Address)},
+        )
+
+    @property
+    def own_former_address(self) -> IPv4Address | None:
+        """This node's data address outside the mesh, during a conversion."""
+        return next((former for former, address in self.former_addresses.items() if address == self.address), None)
+
+    def tunnel_neighbours(self, neighbours: Iterable[Neighbour]) -> Iterable[Neighbour]:
+        """Return the neighbours with the node addresses to send VXLAN packets to.
+
+        Once the mesh carries the overlays, those on a node without a mesh address are left out: packets to them would
+        not be encrypted.
+        """
+        if not self.carries_overlays:
+            return neighbours
+        if self.former_addresses:
+            moved = self.former_addresses
+            neighbours = (Neighbour(n.address, moved.get(n.node_address, n.node_address)) for n in neighbours)
+        return [neighbour for neighbour in neighbours if neighbour.node_address in self.subnet]
