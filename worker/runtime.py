@@ -64,6 +64,7 @@ from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.link.support import networking_unsupported_reason
+from swarmpy.worker.network.mesh.controller import MeshController
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles, manager_fetcher
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
 from swarmpy.worker.session.endpoints import KernelEndpointState
@@ -99,6 +100,7 @@ class TaskRuntime:
         rng: random.Random,
         identity: Callable[[], Identity | None],
         channel: Callable[[], grpc.aio.Channel | None],
+        mesh: MeshController,
     ) -> None:
         """
         Args:
@@ -109,6 +111,7 @@ class TaskRuntime:
         self._clock = clock
         self._rng = rng
         self._identity = identity
+        self.mesh = mesh
         self._name_server: Callable[[], str] | None = None
         self._published_on = default_publish_addresses(node_env.state_dir, node_env.public_addr)
         self.timers = Timers(clock)
@@ -167,7 +170,10 @@ class TaskRuntime:
 
     async def describe(self) -> NodeDescription:
         """Return the node description that is reported to the managers."""
-        description = msgspec.structs.replace(self.machine.describe(), subnets=self.routed_subnets())
+        machine = self.machine
+        if not self.mesh.is_capable:
+            machine = replace(machine, capabilities=machine.capabilities - {Capability.MESH})
+        description = msgspec.structs.replace(machine.describe(), subnets=self.routed_subnets(), mesh=self.mesh.report)
         return description if self.api is None else await self.api.containers.extend_description(description)
 
     async def stop_containers(self) -> tuple[str, ...]:
@@ -189,6 +195,7 @@ class TaskRuntime:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.timers.run())
                 group.create_task(self.runner.run())
+                group.create_task(self.mesh.run(None if self.networks is None else self.networks.set_mesh))
                 group.create_task(
                     watch_oom_kills(self._clock, lambda: self.runner.report_oom_kills(self.cgroups.oom_kills))
                 )
@@ -220,8 +227,8 @@ class TaskRuntime:
     def kernel_tables(self) -> tuple[KernelEndpointState, ...]:
         """The kernel tables that are kept in sync with the cluster's endpoints."""
         if self.networks is None:
-            return ()
-        return tuple(t for t in (self.networks.kernel_sync, self.networks.publishing) if t is not None)
+            return () if networking_unsupported_reason() else (self.mesh,)  # the mesh gives it an IPv4 data address
+        return tuple(t for t in (self.mesh, self.networks.kernel_sync, self.networks.publishing) if t is not None)
 
     def set_network_keys(self, ring: KeyRing) -> None:
         """Install the cluster's keys for encrypted networks in the kernel."""
@@ -302,7 +309,10 @@ class TaskRuntime:
     def problems(self) -> tuple[str, ...]:
         """Return messages that describe known problems with task networking and container confinement."""
         apparmor = "" if self.containers is None else self.containers.preparer.apparmor.problem
-        return (*(() if self.networks is None else self.networks.problems), *filter(None, [apparmor]))
+        return (
+            *(() if self.networks is None else self.networks.problems),
+            *filter(None, [apparmor, self.mesh.problem]),
+        )
 
     def _load_local_networks(self) -> LocalNetworks:
         from swarmpy.worker.standalone.local.store import LocalNetworks
@@ -327,6 +337,7 @@ class TaskRuntime:
             peers=self._peers,
             gateways=tuple if local is None else local.gateways,
             parent_of=no_macvlan_parent if local is None else local.parent_interface,
+            mesh=self.mesh.layout,
         )
 
     def _uses_nftables_for_ports(self) -> bool:

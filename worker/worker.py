@@ -37,7 +37,8 @@ from swarmpy.worker.membership.local_node import LocalNodeServicer
 from swarmpy.worker.membership.member import ClusterComponents
 from swarmpy.worker.membership.membership import Membership
 from swarmpy.worker.membership.restart_notice import announce_restart
-from swarmpy.worker.runtime import TaskRuntime
+from swarmpy.worker.network.mesh.controller import MeshController
+from swarmpy.worker.runtime import TaskRuntime, node_key
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from swarmpy.worker.upgrade.servicer import NodeReleasesServicer
 
@@ -59,14 +60,16 @@ class Worker:
         self._node_env = node_env
         self._clock = clock
         self._rng = random.Random()
-        self._membership = Membership(node_env, clock, self._rng, os.urandom, self._make_member)
-        self._runtime = TaskRuntime(node_env, clock, self._rng, lambda: self._membership.identity, self._channel)
+        mesh = MeshController(node_env, node_key(node_env.state_dir), clock)
+        self._membership = Membership(node_env, clock, self._rng, os.urandom, self._make_member, mesh)
+        self._runtime = TaskRuntime(node_env, clock, self._rng, lambda: self._membership.identity, self._channel, mesh)
 
     async def run(self) -> None:
         """Serve until cancelled. Tasks keep running afterwards."""
         raise_open_files_limit()
         sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)
         gc.freeze()
+        await self._runtime.mesh.restore()
         await self._membership.restore_key()
         try:
             async with self._serve_local(), asyncio.TaskGroup() as group:

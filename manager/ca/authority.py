@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import msgspec
 
 from swarmpy.clock import Clock
-from swarmpy.errors import node_removed
+from swarmpy.errors import node_removed, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.ca.join_tokens import check_join_token, count_use
 from swarmpy.manager.store.store import Store
@@ -16,6 +16,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.mesh import MeshPhase
 from swarmpy.model.node import Node, NodeDescription, NodeSecurity, NodeSpec
 from swarmpy.model.states import Availability, NodeState
 from swarmpy.security.issuer import current_issuer
@@ -33,6 +34,7 @@ class IssuedNodeCertificate:
     cert_pem: bytes
     root_pem: bytes
     issuer: str
+    is_mesh_required: bool = False
 
 
 class CertificateAuthority:
@@ -57,19 +59,23 @@ class CertificateAuthority:
         availability: Availability,
         request_id: str,
         takes_chain: bool = True,
+        mesh_problem: str = "",
     ) -> IssuedNodeCertificate:
         """Create a node for the holder of `token` and return its certificate.
 
         Args:
             takes_chain: see `current_issuer`.
+            mesh_problem: why the node cannot take part in a mesh; empty if it can.
 
         Raises:
             SwarmError: INVALID_ARGUMENT for a malformed token or request, PERMISSION_DENIED for a wrong,
-                expired or used-up token.
+                expired or used-up token; FAILED_PRECONDITION if the cluster has a mesh and the node a `mesh_problem`.
         """
         cluster = get_cluster(self._store.view())
         now_s = self._clock.now()
         accepted = check_join_token(self._store.view(), cluster, token, now_s)
+        if mesh_problem and cluster.spec.mesh is not None:
+            raise precondition(f"this node cannot join the swarm's mesh: {mesh_problem}")
         role = accepted.role
         new_node_id = new_id(self._random_bytes)
         # Sign before writing the row, so that an invalid CSR leaves nothing behind.
@@ -93,7 +99,9 @@ class CertificateAuthority:
 
         # A retry skips `count_use`, so it must not be able to name a request that was made with another token.
         node_id = await self._store.update(change, request_id=request_id + accepted.row_id)
-        return self._issue(cluster, csr_pem, CertificateSubject(cluster.id, node_id, role), takes_chain)
+        issued = self._issue(cluster, csr_pem, CertificateSubject(cluster.id, node_id, role), takes_chain)
+        is_mesh_required = cluster.spec.mesh is not None and cluster.mesh_status.phase is MeshPhase.ACTIVE
+        return replace(issued, is_mesh_required=is_mesh_required)
 
     def renew(self, holder: CertificateSubject, csr_pem: bytes, *, takes_chain: bool = True) -> IssuedNodeCertificate:
         """Issue a new certificate to a node. Raises NODE_REMOVED if it is no longer in the cluster."""

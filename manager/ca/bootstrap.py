@@ -163,6 +163,7 @@ async def admit_node(
         availability=availability,
         request_id=_request_id(request),
         takes_chain=request.takes_chain,
+        mesh_problem=request.mesh_problem[:500],
     )
     log.info("node_admitted", node=issued.name.node_id, hostname=request.hostname)
     return to_response(issued)
@@ -203,6 +204,7 @@ def to_response(issued: IssuedNodeCertificate) -> pb.IssueCertificateResponse:
         cluster_id=issued.name.cluster_id,
         role=types_pb2.NodeRole.Name(int(issued.name.role)),  # type: ignore[arg-type]  # a number of ours
         issuer=issued.issuer,
+        is_mesh_required=issued.is_mesh_required,
     )
 
 

@@ -10,6 +10,7 @@ from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import Caller
 from swarmpy.client.results import Initialised, Joined, NodeInfo, Recovered
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import NodeDescription
 from swarmpy.model.states import Availability, NodeRole
@@ -28,6 +29,7 @@ USERS_CONTAINERS_S: Final = 65.0
 """The time that a worker gives standalone containers to stop at shutdown, after the service tasks."""
 RECOVERY_TIMEOUT_S: Final = 120.0
 """The timeout of a recovery, in which the manager reads and rewrites its whole state."""
+_RESTART_POLL_INTERVAL_S: Final = 0.1
 
 
 class LocalNode:
@@ -84,6 +86,7 @@ class LocalNode:
         request.spec.SetInParent()
         fill(request.spec, spec)
         response = await self._call(self._stub.Init, request, timeout_s)
+        await self._wait_for_restart(response.next_data_addr, "connected")
         return Initialised(
             node_id=response.node_id,
             cluster_id=response.cluster_id,
@@ -119,6 +122,7 @@ class LocalNode:
             availability=types_pb2.Availability.ValueType(availability),
         )
         response = await self._call(self._stub.Join, request, timeout_s)
+        await self._wait_for_restart(response.next_data_addr, "connected")
         return Joined(node_id=response.node_id, role=NodeRole(response.role))
 
     async def force_new_cluster(
@@ -181,4 +185,26 @@ class LocalNode:
     async def leave(self, *, force: bool = False, timeout_s: float = CHANGE_TIMEOUT_S) -> None:
         """Leave the cluster; its tasks on this node stop. A manager leaves only with `force`."""
         request = pb.LeaveRequest(request_id=self._call.request_id(), force=force)
-        await self._call(self._stub.Leave, request, timeout_s)
+        response = await self._call(self._stub.Leave, request, timeout_s)
+        await self._wait_for_restart(response.next_data_addr, "inactive")
+
+    async def _wait_for_restart(self, data_addr: str, state: str) -> None:
+        """Wait until the node, which restarts to enter or leave a mesh, has this data address and state."""
+        clock = self._call.clock
+        deadline_s = clock.monotonic() + CHANGE_TIMEOUT_S
+        while data_addr:
+            try:
+                info = await self.info()
+            except SwarmError as error:  # a worker that is stopping may fail in any way
+                found = error.message
+            else:
+                if (info.data_addr, info.state) == (data_addr, state):
+                    return
+                found = info.error or f"it is {info.state} with the data address {info.data_addr}"
+            if clock.monotonic() > deadline_s:
+                raise SwarmError(
+                    Code.DEADLINE_EXCEEDED,
+                    f"the node's membership has changed, but its restart with the data address {data_addr} has not "
+                    f"finished after {CHANGE_TIMEOUT_S:g} s ({found}): see `swarmpy info` and swarmpyd's log",
+                )
+            await clock.sleep(_RESTART_POLL_INTERVAL_S)

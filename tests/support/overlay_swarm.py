@@ -13,10 +13,12 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 import dnslib
+from msgspec.structs import replace
 
-from scripts.cluster import STOP_TASKS, Namespaces, Node
+from scripts.cluster import STOP_TASKS, Namespaces, Network, Node
 from swarmpy.clock import SystemClock
 from swarmpy.docker_json.identifiers import default_task_hostname
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.network import NetworkAddress, NetworkSpec
 from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import Runtime
@@ -46,11 +48,15 @@ T = TypeVar("T")
 class OverlaySwarm(Swarm):
     """A cluster whose nodes run as root on separate hosts, with busybox loaded as `IMAGE`.
 
-    Leaving the context fails if any resources were leaked.
+    Leaving the context fails if any resources were leaked. With `mesh`, the test also needs "mesh".
     """
 
-    def __init__(self, size: int, *, options: Sequence[str] = ()) -> None:
-        super().__init__(size, options=(*STOP_TASKS, "--containerd", "", *options), network=Namespaces())
+    def __init__(
+        self, size: int, *, options: Sequence[str] = (), mesh: bool = False, network: Network | None = None
+    ) -> None:
+        super().__init__(size, options=(*STOP_TASKS, "--containerd", "", *options), network=network or Namespaces())
+        if mesh:
+            self.spec = replace(self.spec, mesh=MeshSpec())
 
     @property
     def hosts(self) -> Namespaces:
@@ -206,7 +212,8 @@ def leftovers(node: Node) -> list[str]:
     tables = [line for line in _run_on_host(node, "nft", "list", "tables") if "swarmpy" in line]
     mounts = [line for line in Path("/proc/self/mountinfo").read_text().splitlines() if str(node.state_dir) in line]
     policies = [line for line in _run_on_host(node, "ip", "xfrm", "policy") if "dport 4790" in line]
-    return [f"{node.name}: {line}" for line in (*links, *tables, *mounts, *policies)]
+    routes = [line for line in _run_on_host(node, "ip", "route") if line.startswith("unreachable")]
+    return [f"{node.name}: {line}" for line in (*links, *tables, *mounts, *policies, *routes)]
 
 
 def _run_on_host(node: Node, *command: str) -> list[str]:

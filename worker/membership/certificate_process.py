@@ -37,7 +37,7 @@ REQUEST_ENV_VAR: Final = "SWARMPY_CERTIFICATE_REQUEST"
 
 
 class CertificateRequest(Model, frozen=True):
-    """A request to join (`address` through `request_id`) or to renew an identity (`renew`).
+    """A request to join (`address` through `request_id`, and `mesh_problem`) or to renew an identity (`renew`).
 
     `own_manager` is the local socket of the node's manager, or empty if it has none.
     """
@@ -50,6 +50,7 @@ class CertificateRequest(Model, frozen=True):
     request_id: str = ""
     renew: Identity | None = None
     own_manager: str = ""
+    mesh_problem: str = ""
 
 
 class CertificateResult(Model, frozen=True):
@@ -69,7 +70,14 @@ class CertificateRequestSubprocess:
         self._node_env = node_env
 
     async def join(
-        self, address: Address, token: str, *, hostname: str, availability: Availability, request_id: str
+        self,
+        address: Address,
+        token: str,
+        *,
+        hostname: str,
+        availability: Availability,
+        request_id: str,
+        mesh_problem: str = "",
     ) -> JoinResult:
         """Run `request_join` in the subprocess and re-raise its errors."""
         request = CertificateRequest(
@@ -79,6 +87,7 @@ class CertificateRequestSubprocess:
             hostname=hostname,
             availability=availability,
             request_id=request_id,
+            mesh_problem=mesh_problem,
         )
         outcome = await self._send(request)
         assert outcome.admission is not None, "a successful result must contain the admission"
@@ -133,6 +142,7 @@ async def run(request: CertificateRequest) -> CertificateResult:
             hostname=request.hostname,
             availability=request.availability,
             request_id=request.request_id,
+            mesh_problem=request.mesh_problem,
         )
         return CertificateResult(admission=admission)
     except SwarmError as error:

@@ -36,6 +36,7 @@ class JoinResult(Model, frozen=True):
     issued_at: float
     expires_at: float
     issuer: str = ""
+    is_mesh_required: bool = False
 
 
 async def request_join(
@@ -45,6 +46,7 @@ async def request_join(
     hostname: str,
     availability: Availability,
     request_id: str,
+    mesh_problem: str = "",
     deadline_s: float = CALL_DEADLINE_S,
 ) -> JoinResult:
     """Join the cluster through the manager's bootstrap endpoint at `address`.
@@ -53,6 +55,7 @@ async def request_join(
     verified with that root.
 
     Args:
+        mesh_problem: why this node cannot take part in a mesh. A cluster that has one refuses it.
         deadline_s: the timeout for each of the two calls.
 
     Raises:
@@ -73,6 +76,7 @@ async def request_join(
             hostname=hostname,
             availability=types_pb2.Availability.Name(int(availability)),  # type: ignore[arg-type]  # a number of ours
             takes_chain=True,
+            mesh_problem=mesh_problem,
         )
     )
     server_name = role_name(cluster_id, NodeRole.MANAGER)
@@ -89,6 +93,7 @@ async def request_join(
         issued_at=issued_at,
         expires_at=expires_at,
         issuer=issued.issuer,
+        is_mesh_required=issued.is_mesh_required,
     )
 
 

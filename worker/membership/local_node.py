@@ -94,6 +94,7 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
             cluster_id=identity.cluster_id,
             worker_token=token,
             addr=identity.advertise_addr,
+            next_data_addr=self._membership.next_data_addr,
         )
 
     async def Join(self, request: pb.JoinRequest, context: Any) -> pb.JoinResponse:
@@ -108,7 +109,7 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
             request_id=request.request_id,
         )
         role = cast(types_pb2.NodeRole.ValueType, int(identity.role))
-        return pb.JoinResponse(node_id=identity.node_id, role=role)
+        return pb.JoinResponse(node_id=identity.node_id, role=role, next_data_addr=self._membership.next_data_addr)
 
     async def ForceNewCluster(self, request: pb.ForceNewClusterRequest, context: Any) -> pb.ForceNewClusterResponse:
         addresses = await resolve_addresses(AddressOptions(request.advertise_addr, request.listen_addr))
@@ -142,4 +143,4 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
 
     async def Leave(self, request: pb.LeaveRequest, context: Any) -> pb.LeaveResponse:
         await self._membership.leave(force=request.force)
-        return pb.LeaveResponse()
+        return pb.LeaveResponse(next_data_addr=self._membership.next_data_addr)

@@ -20,6 +20,8 @@ from swarmpy.api.v1.edge_pb2 import EdgeStatus
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, node_removed, precondition
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
+from swarmpy.model.endpoints import ENCODER, EndpointsUpdate
+from swarmpy.model.mesh import MeshReport
 from swarmpy.model.node import Capability, NodeDescription, NodeSecurity
 from swarmpy.model.states import NodeRole, TaskState
 from swarmpy.rpc.dial import PING_S, blocking_manager_channel, manager_channel
@@ -70,6 +72,12 @@ class ClusterComponents:
     """The cluster-facing components of a worker for one identity. Leaving and rejoining creates a new instance."""
 
     _image_port = 0
+    _counters: Counters | None = None
+    _route_traffic: Sequence[RouteTraffic] = ()
+    _reported_subnets: frozenset[str] = frozenset()
+    _reported_firewall_problems: tuple[str, ...] = ()
+    _reported_reboot_status: tuple[str, ...] = ()
+    _reported_mesh: MeshReport | None = None
 
     def __init__(
         self,
@@ -100,12 +108,8 @@ class ClusterComponents:
         self._keys = keys
         self._desired_security: DesiredRootCaDigests | None = None
         self._leaving = False
+        self._removed = asyncio.Event()
         self._lag = EventLoopLagMonitor()
-        self._counters: Counters | None = None
-        self._route_traffic: Sequence[RouteTraffic] = ()
-        self._reported_subnets: frozenset[str] = frozenset()
-        self._reported_firewall_problems: tuple[str, ...] = ()
-        self._reported_reboot_status: tuple[str, ...] = ()
         self._role = identity.role
         self.identity = identity
         self.machine = runtime.machine
@@ -166,6 +170,7 @@ class ClusterComponents:
                 tunnel=self._tunnels.put,
                 name_server=self._name_server_of,
                 edge=self.edge.put,
+                removed=self._removed.set,
             ),
             dial_blocking=self._dial_blocking,
             sampler=StatsSampler(reader.read, self.edge.take_traffic, self._clock, self.edge.take_route_sample),
@@ -195,6 +200,8 @@ class ClusterComponents:
                 group.create_task(self._report_routes())
                 group.create_task(self._report_firewall_problems())
                 group.create_task(self._report_reboot_status())
+                group.create_task(self._report_mesh())
+                group.create_task(self._leave_mesh_when_removed())
                 if self._runtime.api is not None:
                     group.create_task(self._runtime.api.attacher.run(self._attachment_client()))
                     group.create_task(self._report_volume_drivers(self._runtime.api.containers.volume_drivers))
@@ -237,6 +244,19 @@ class ClusterComponents:
     def _report_edge(self, status: EdgeStatus) -> None:
         self.session.report_edge(status)
 
+    async def _leave_mesh_when_removed(self) -> None:
+        while True:
+            await self._removed.wait()
+            self._removed.clear()
+            await self._drop_mesh_endpoints()
+            self._runtime.mesh.forget()
+
+    async def _drop_mesh_endpoints(self) -> None:
+        """Stop forwarding to other nodes' mesh addresses, which must happen before the mesh's guards are removed."""
+        if self._runtime.mesh.layout is not None:
+            self.endpoints.forward(ENCODER.encode(EndpointsUpdate(revision=0, complete=True)))
+            await self._wait_briefly(lambda: not any(table.applied for table in self._runtime.kernel_tables))
+
     def _session_opened(self) -> None:
         self.edge.on_session_start()
         if self._runtime.api is not None:
@@ -252,7 +272,7 @@ class ClusterComponents:
     async def describe(self) -> NodeDescription:
         """Return the node description. A leaving node advertises no capability to run tasks."""
         description = await self._runtime.describe()
-        self._reported_subnets = frozenset(description.subnets)
+        self._reported_subnets, self._reported_mesh = frozenset(description.subnets), description.mesh
         if (networks := self._runtime.networks) is not None:
             self._reported_firewall_problems = networks.problems
             description = msgspec.structs.replace(description, firewall_problems=networks.problems)
@@ -286,6 +306,16 @@ class ClusterComponents:
             status = await self._runtime.rebooter.capabilities()
             if status != self._reported_reboot_status and self.session.connected_to:
                 self.session.resend_description("the machine's reboot status has changed")
+
+    async def _report_mesh(self) -> None:
+        """Report to the managers when this node's key, endpoints or problem with the mesh change."""
+        mesh = self._runtime.mesh
+        while True:
+            await mesh.wait_for_check()
+            # A worker that is about to restart leaves that to its successor.
+            if mesh.report != self._reported_mesh and self.session.connected_to and not mesh.next_data_addr:
+                self._reported_mesh = mesh.report
+                self.session.resend_description("the node's mesh status has changed")
 
     async def _report_volumes(self, volumes: VolumeStore) -> None:
         from swarmpy.worker.volume.inventory import report_local_volumes  # only nodes that run containers need it
@@ -356,6 +386,7 @@ class ClusterComponents:
             await self._runtime.api.attacher.leave()
         self.session.leave()
         await self._wait_briefly(lambda: not self.session.connected_to)
+        await self._drop_mesh_endpoints()
         self.runner.reports.acknowledge_all()  # otherwise task files remain until the node joins another cluster
 
     async def _stop_accepting_tasks(self) -> None:

@@ -31,6 +31,8 @@ from swarmpy.worker.membership.member import ClusterComponents, connect_data_pla
 from swarmpy.worker.membership.new_cluster import create_cluster_state, restored_identity
 from swarmpy.worker.membership.recovery import ClusterRecovery
 from swarmpy.worker.membership.role_reconciler import ManagerRoleReconciler
+from swarmpy.worker.network.mesh.controller import MeshController
+from swarmpy.worker.network.mesh.support import mesh_unsupported_reason, with_checked_mesh
 from swarmpy.worker.session.edge import erase_routes
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 
@@ -58,6 +60,7 @@ class Membership:
         rng: random.Random,
         random_bytes: RandomBytes,
         make_member: MakeMember,
+        mesh: MeshController,
         certificates: CertificateRequestSubprocess | None = None,
     ) -> None:
         """
@@ -70,6 +73,7 @@ class Membership:
         self._rng = rng
         self._random_bytes = random_bytes
         self._make_member = make_member
+        self._mesh = mesh
         self._lock = asyncio.Lock()
         self._changed = asyncio.Event()
         self._keys = IdentityStore(node_env.state_dir, clock)
@@ -78,6 +82,7 @@ class Membership:
         self._manager = ManagerProcess(node_env, clock)
         self._recovery = ClusterRecovery(node_env, self._manager, clock, random_bytes)
         self.member: ClusterComponents | None = None
+        self._notify_mesh()
 
     @property
     def identity(self) -> Identity | None:
@@ -136,6 +141,7 @@ class Membership:
                 raise not_supported("autolock at this node's feature level")
             check_data_path(addresses, self._node_env)
             advertise, listen = control_addresses(addresses, self._node_env)
+            spec = with_checked_mesh(spec, self._node_env)
             initial = create_cluster_state(
                 clock=self._clock,
                 random_bytes=self._random_bytes,
@@ -153,6 +159,8 @@ class Membership:
             write_atomic(directory / SEED_FILE, self._keys.seal(SEED_FILE, msgspec.msgpack.encode(initial.seed)))
             self._keys.save(initial.identity)
             await run_to_completion(self._activate(initial.identity, is_first=True))
+            if spec.mesh is not None:
+                await self._enter_mesh(initial.identity)
             return initial.identity, initial.seed.cluster.join_tokens.worker
 
     async def join(
@@ -186,6 +194,7 @@ class Membership:
                 hostname=self._node_env.hostname,
                 availability=availability,
                 request_id=request_id,
+                mesh_problem=mesh_unsupported_reason(self._node_env.public_addr),
             )
             identity = Identity(
                 cluster_id=joined.cluster_id,
@@ -205,7 +214,23 @@ class Membership:
             self._keys.save(identity)
             # Finish even if cancelled: the manager may become a voter at any moment, and its vote must not be lost.
             await run_to_completion(self._activate(identity))
+            if joined.is_mesh_required:
+                await self._enter_mesh(identity)
             return identity
+
+    async def _enter_mesh(self, identity: Identity) -> None:
+        """Wait until a new member is ready to use the mesh. If it cannot, leave the cluster again and raise."""
+        try:
+            await self._mesh.wait_until_ready()
+        except SwarmError as error:
+            identity = self._identity or identity  # it now lists all managers
+            if identity.role is NodeRole.MANAGER:
+                await self._leave_raft_group(identity, force=True)
+            await run_to_completion(self._erase_membership(identity))
+            message = f"this node cannot join the mesh, and is not part of a swarm: {error.message}"
+            if identity.managers != (identity.advertise_addr,):
+                message += f"; `swarmpy node rm {identity.node_id}` on a manager removes its entry"
+            raise precondition(message) from error
 
     async def _activate(self, identity: Identity, *, is_first: bool = False) -> None:
         """Activate a new identity and start the manager if it has that role. Roll back if the manager refuses to run.
@@ -275,6 +300,7 @@ class Membership:
         finally:
             self._changed.set()  # if the manager did not stop, this restarts the `ClusterComponents`
         await self._clear_endpoints()
+        await self._mesh.leave()
 
     async def _leave_raft_group(self, identity: Identity, *, force: bool) -> None:
         """Remove this manager from the Raft group if there are others. Raise unless `force` is set."""
@@ -362,6 +388,7 @@ class Membership:
 
     def _update_addresses(self, identity: Identity) -> None:
         self._identity = identity
+        self._notify_mesh()
         self._keys.save(identity)
         if self.member is not None:
             self.member.identity = identity
@@ -380,7 +407,20 @@ class Membership:
 
     def _set_identity(self, identity: Identity) -> None:
         self._identity = identity
+        self._notify_mesh()
         self._changed.set()
+
+    def _notify_mesh(self) -> None:
+        if self._identity is None:
+            self._mesh.set_node("")
+        else:
+            advertised = self._identity.advertise_addr
+            self._mesh.set_node(self._identity.node_id, advertised and parse_address(advertised, "the node").host)
+
+    @property
+    def next_data_addr(self) -> str:
+        """The data address with which the worker is about to be restarted, after a change; empty if it is not."""
+        return self._mesh.next_data_addr
 
     def _save_identity(self, identity: Identity) -> None:
         if self._identity is None or self._identity.node_id != identity.node_id:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
+from swarmpy.daemon.wireguard_go import MESH_DIRECTORY
 from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
@@ -18,6 +19,8 @@ from swarmpy.worker.network.link import names, routing
 from swarmpy.worker.network.link.links import NetworkLinkManager
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
 from swarmpy.worker.network.link.support import networking_unsupported_reason
+from swarmpy.worker.network.mesh.device import MeshDevice
+from swarmpy.worker.network.mesh.guards import remove_guards
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
 from swarmpy.worker.network.nft.host_table import PREFIX, delete_table
 from swarmpy.worker.network.nft.ingress import PREFIX as PORTS_PREFIX
@@ -33,10 +36,14 @@ def tear_down_networks(state_dir: Path, key: str) -> list[str]:
         key: the node's key, from which all their names derive.
     """
     config = NodeNetworkConfig(state_dir, key, _PLACEHOLDER_ADDRESS)
-    if networking_unsupported_reason() or not config.gateway_record.exists():
-        return []  # no task was ever attached on this node
+    if networking_unsupported_reason():
+        return []
+    steps: list[Callable[[NodeNetworkConfig], None]] = []
+    if config.gateway_record.exists():  # otherwise no task was ever attached on this node
+        steps += [_remove_links, _remove_rules, _remove_ipsec]
+    if (state_dir / "run" / MESH_DIRECTORY).exists():
+        steps.append(_remove_mesh)  # last, because its guards must outlast the rules that forward into it
     problems = []
-    steps: tuple[Callable[[NodeNetworkConfig], None], ...] = (_remove_links, _remove_rules, _remove_ipsec)
     for step in steps:
         try:
             step(config)
@@ -52,6 +59,13 @@ def tear_down_networks(state_dir: Path, key: str) -> list[str]:
 def _remove_links(config: NodeNetworkConfig) -> None:
     with NetworkLinkManager(config, clock=time.monotonic) as links:
         links.clear()
+
+
+def _remove_mesh(config: NodeNetworkConfig) -> None:
+    """Remove the device and the guards. The key and the peers stay on disk for the next start."""
+    MeshDevice(config.state_dir, config.key).remove()
+    remove_guards(config.key)
+    shutil.rmtree(config.state_dir / "run" / MESH_DIRECTORY, ignore_errors=True)
 
 
 def _remove_ipsec(config: NodeNetworkConfig) -> None:

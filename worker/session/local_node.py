@@ -70,6 +70,7 @@ class SessionCallbacks:
         tunnel: a manager requests a tunnel; respond with `Session.report_tunnel`.
         name_server: returns the DNS server of a task, for the queries that a manager forwards; None if it has none.
         edge: the routes that this node serves have changed; respond with `Session.report_edge`.
+        removed: the managers have confirmed that the node was removed from the cluster; may be called repeatedly.
     """
 
     opened: Callable[[], None]
@@ -81,3 +82,4 @@ class SessionCallbacks:
     tunnel: Callable[[TunnelRequest], None]
     name_server: Callable[[str], NameServer | None]
     edge: Callable[[EdgeUpdate], None]
+    removed: Callable[[], None]

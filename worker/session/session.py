@@ -195,6 +195,7 @@ class Session:
     def _stop_serving(self) -> None:
         """Drop the routes, their keys and the tasks, because this node was removed from the cluster."""
         self._callbacks.edge(EdgeUpdate(complete=True))
+        self._callbacks.removed()
         if self._runner.assignments:
             _log.warning("node_removed_stopping_tasks")
             self._runner.apply(AssignmentChanges(removed=tuple(self._runner.assignments)))

@@ -217,10 +217,13 @@ class InitResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     WORKER_TOKEN_FIELD_NUMBER: _builtins.int
     ADDR_FIELD_NUMBER: _builtins.int
+    NEXT_DATA_ADDR_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     worker_token: _builtins.str
     addr: _builtins.str
+    next_data_addr: _builtins.str
+    """if set, the worker is about to restart with this data address"""
     def __init__(
         self,
         *,
@@ -228,10 +231,11 @@ class InitResponse(_message.Message):
         cluster_id: _builtins.str = ...,
         worker_token: _builtins.str = ...,
         addr: _builtins.str = ...,
+        next_data_addr: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "cluster_id", b"cluster_id", "node_id", b"node_id", "worker_token", b"worker_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "cluster_id", b"cluster_id", "next_data_addr", b"next_data_addr", "node_id", b"node_id", "worker_token", b"worker_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -285,17 +289,21 @@ class JoinResponse(_message.Message):
 
     NODE_ID_FIELD_NUMBER: _builtins.int
     ROLE_FIELD_NUMBER: _builtins.int
+    NEXT_DATA_ADDR_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     role: _types_pb2.NodeRole.ValueType
+    next_data_addr: _builtins.str
+    """as in `InitResponse`"""
     def __init__(
         self,
         *,
         node_id: _builtins.str = ...,
         role: _types_pb2.NodeRole.ValueType = ...,
+        next_data_addr: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "role", b"role"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_data_addr", b"next_data_addr", "node_id", b"node_id", "role", b"role"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -327,12 +335,17 @@ Global___LeaveRequest: _TypeAlias = LeaveRequest  # noqa: Y015
 class LeaveResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    NEXT_DATA_ADDR_FIELD_NUMBER: _builtins.int
+    next_data_addr: _builtins.str
+    """as in `InitResponse`"""
     def __init__(
         self,
+        *,
+        next_data_addr: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_data_addr", b"next_data_addr"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -648,6 +661,7 @@ class IssueCertificateRequest(_message.Message):
     AVAILABILITY_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
     TAKES_CHAIN_FIELD_NUMBER: _builtins.int
+    MESH_PROBLEM_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     token: _builtins.str
     csr_pem: _builtins.bytes
@@ -655,6 +669,8 @@ class IssueCertificateRequest(_message.Message):
     hostname: _builtins.str
     takes_chain: _builtins.bool
     """as in `RenewCertificateRequest`"""
+    mesh_problem: _builtins.str
+    """why the node cannot take part in a mesh; a swarm that has one refuses it"""
     def __init__(
         self,
         *,
@@ -664,10 +680,11 @@ class IssueCertificateRequest(_message.Message):
         availability: _types_pb2.Availability.ValueType = ...,
         hostname: _builtins.str = ...,
         takes_chain: _builtins.bool = ...,
+        mesh_problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["availability", b"availability", "csr_pem", b"csr_pem", "hostname", b"hostname", "request_id", b"request_id", "takes_chain", b"takes_chain", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["availability", b"availability", "csr_pem", b"csr_pem", "hostname", b"hostname", "mesh_problem", b"mesh_problem", "request_id", b"request_id", "takes_chain", b"takes_chain", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -683,6 +700,7 @@ class IssueCertificateResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     ROLE_FIELD_NUMBER: _builtins.int
     ISSUER_FIELD_NUMBER: _builtins.int
+    IS_MESH_REQUIRED_FIELD_NUMBER: _builtins.int
     certificate_pem: _builtins.bytes
     root_pem: _builtins.bytes
     node_id: _builtins.str
@@ -690,6 +708,8 @@ class IssueCertificateResponse(_message.Message):
     role: _types_pb2.NodeRole.ValueType
     issuer: _builtins.str
     """digest of the root CA that issued the certificate"""
+    is_mesh_required: _builtins.bool
+    """the node gets no tasks until it is on the mesh"""
     def __init__(
         self,
         *,
@@ -699,10 +719,11 @@ class IssueCertificateResponse(_message.Message):
         cluster_id: _builtins.str = ...,
         role: _types_pb2.NodeRole.ValueType = ...,
         issuer: _builtins.str = ...,
+        is_mesh_required: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "issuer", b"issuer", "node_id", b"node_id", "role", b"role", "root_pem", b"root_pem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "is_mesh_required", b"is_mesh_required", "issuer", b"issuer", "node_id", b"node_id", "role", b"role", "root_pem", b"root_pem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

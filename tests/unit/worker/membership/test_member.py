@@ -21,6 +21,7 @@ from swarmpy.security.identity import Identity
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.member import ClusterComponents
+from swarmpy.worker.network.mesh.controller import MeshController
 from swarmpy.worker.runtime import TaskRuntime
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from tests.support.dispatcher import FakeDispatcher, service_version
@@ -42,6 +43,7 @@ class FakeTaskRuntime:
     """Has tasks, none of which it ever stops: its runner does not run."""
 
     parts: WorkerParts
+    mesh: MeshController
     machine: FakeMachine = field(default_factory=FakeMachine)
     rebooter: FakeRebooter = field(default_factory=FakeRebooter)
     networks: None = None
@@ -91,12 +93,13 @@ def member_of(manager: FakeDispatcher, state_dir: Path) -> ClusterComponents:
         root_pem=b"",
         managers=(manager.address,),
     )
+    node_env = NodeEnvironment(state_dir, "127.0.0.1", "127.0.0.1", "w1", "boot")
     return ClusterComponents(
-        NodeEnvironment(state_dir, "127.0.0.1", "127.0.0.1", "w1", "boot"),
+        node_env,
         identity,
         clock,
         rng,
-        cast("TaskRuntime", FakeTaskRuntime(WorkerParts(state_dir, []))),
+        cast("TaskRuntime", FakeTaskRuntime(WorkerParts(state_dir, []), MeshController(node_env, "key", clock))),
         lambda _: None,
         renewed,
         ManagerRejoinWatcher(clock, no_manager, lambda: None),

@@ -25,6 +25,7 @@ from swarmpy.worker.membership.certificate_process import CertificateRequestSubp
 from swarmpy.worker.membership.join import JoinResult
 from swarmpy.worker.membership.member import ClusterComponents
 from swarmpy.worker.membership.membership import Membership
+from swarmpy.worker.network.mesh.controller import MeshController
 from tests.support.clock import FakeClock, settle
 from tests.support.health_server import FakeHealth, manager_socket
 from tests.support.membership_server import first_manager_identity, membership_server
@@ -90,7 +91,8 @@ def node(
 ) -> Membership:
     place = NodeEnvironment(tmp_path, addr, addr, "m9", "boot")
     sent = cast("CertificateRequestSubprocess", certificates or FakeCertificates(role))
-    return Membership(place, clock or SystemClock(), random.Random(1), os.urandom, no_member, sent)
+    clock = clock or SystemClock()
+    return Membership(place, clock, random.Random(1), os.urandom, no_member, MeshController(place, "key", clock), sent)
 
 
 async def join(membership: Membership, manager: str = MANAGER, **addresses: str) -> Identity:

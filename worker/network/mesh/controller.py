@@ -1,0 +1,352 @@
+"""The mesh's controller on a node: follows the managers' updates, keeps the tunnel up, and switches the data address.
+
+A pass runs before the worker serves anything, after each change, and every second to repair drift. Its order is: key,
+guards, device and peers, state on disk, data address. So no packet for the mesh can leave without the guards, and a
+node whose processes use its mesh address can always bring that address up again by itself.
+
+The modules that touch the kernel are imported only in a swarm with a mesh.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
+from swarmpy.daemon.node_file import read_node_file
+from swarmpy.daemon.wireguard_go import MESH_DIRECTORY
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.files import make_directory
+from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
+from swarmpy.worker.machine.host import NodeEnvironment
+from swarmpy.worker.network.mesh import support
+from swarmpy.worker.network.mesh.layout import MeshLayout
+from swarmpy.worker.network.mesh.state import MeshFiles, MeshState
+
+if TYPE_CHECKING:
+    from swarmpy.worker.network.mesh.tunnel import MeshTunnel
+
+CHECK_INTERVAL_S: Final = 1.0
+JOINING_CHECK_INTERVAL_S: Final = 0.1
+"""The interval while a node waits for its first handshake, and so does the command that added it."""
+IDLE_CHECK_INTERVAL_S: Final = 10.0
+"""The interval without a mesh, at which the node notices that missing programs were installed."""
+PROBLEM_DELAY_S: Final = 1.5
+"""How long passes must fail before the managers are told, which restarts the session."""
+HANDSHAKE_TIMEOUT_S: Final = 15.0
+JOIN_TIMEOUT_S: Final = 60.0
+
+SetGuards = Callable[[MeshLayout | None], Awaitable[None]]
+_log: Final = structlog.get_logger()
+
+
+class MeshController:
+    """The mesh on this node. Call `set_node`, `restore` and `run`, and feed it the endpoint updates.
+
+    Attributes:
+        report: the mesh's part of the node's description; None for a capable node in a swarm without a mesh.
+        is_capable: whether the node could take part in a mesh.
+    """
+
+    applied = 0
+    busy: frozenset[str] = frozenset()
+
+    def __init__(self, node_env: NodeEnvironment, key: str, clock: Clock) -> None:
+        """
+        Args:
+            key: distinguishes this node's device and tables from those of other nodes on the machine.
+        """
+        self._node_env, self._key, self._clock = node_env, key, clock
+        self._files = MeshFiles(node_env.state_dir)
+        self._marker = node_env.state_dir / "run" / MESH_DIRECTORY
+        self._saved = self._files.load_state()
+        self._state = self._saved or MeshState()
+        # Without its file, a node that is on the mesh waits for the managers. Switching back could send plaintext.
+        self._is_state_lost = self._saved is None and node_env.is_on_mesh
+        self._configured_endpoint = read_node_file(node_env.state_dir).mesh_endpoint
+        self._advertised_host = ""
+        self._down: set[str] = set()
+        self._tunnel: MeshTunnel | None = None
+        self._set_guards: SetGuards = self._set_guards_directly
+        self._status = MeshReport()
+        self._failing_since_s: float | None = None
+        self._waiting_since_s: float | None = None
+        self._is_ready = False
+        self._lock = asyncio.Lock()
+        self._wake = asyncio.Event()
+        self._checked = asyncio.Condition()
+        self.report: MeshReport | None = None
+        self.is_capable = False
+
+    def set_node(self, node_id: str, advertised_host: str = "") -> None:
+        """Set the node's ID, empty outside a swarm, and its advertised host. Another node's mesh is forgotten."""
+        self._advertised_host = advertised_host
+        self._is_state_lost &= bool(node_id)
+        if node_id != self._state.node_id:
+            self._state, self._is_ready = MeshState(node_id), False
+            self._wake.set()
+
+    @property
+    def layout(self) -> MeshLayout | None:
+        """The node's place in the mesh, or None if it has none."""
+        state = self._state
+        return MeshLayout.of(state.config, state.own, state.peers.values()) if state.config and state.own else None
+
+    @property
+    def next_data_addr(self) -> str:
+        """The data address with which this process is about to be restarted; empty if it keeps its own."""
+        wanted = self._state.data_address
+        if self._is_state_lost or (wanted and not self._is_ready):
+            return ""
+        address = wanted or self._node_env.public_addr
+        return "" if address == self._node_env.data_addr else address
+
+    @property
+    def problem(self) -> str:
+        """What keeps the node off its swarm's mesh, or the mesh from working, with the fix; empty if nothing does."""
+        config = self._state.config
+        return "" if config is None else self._status.problem or config.refused.get(self._state.node_id, "")
+
+    def reset(self, on_applied: Callable[[], None]) -> None:
+        self.applied = 0
+
+    def apply_update(self, update: EndpointsUpdate) -> None:
+        self.applied = update.revision
+        if not self._state.node_id:
+            return
+        if update.complete:
+            self._is_state_lost = False
+            self._down.clear()
+        self._down.difference_update(update.removed_nodes, (row.node_id for row in update.nodes))
+        self._down.update(row.node_id for row in update.nodes if row.is_down)
+        before, self._state = self._state, self._state.updated(update)
+        if self._state is not before and self._state != before:
+            self._wake.set()
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Do nothing: the device's own counters tell which peers need another endpoint."""
+
+    async def restore(self) -> None:
+        """Bring up the saved mesh, or remove what is left of one. Call it before anything binds the data address."""
+        await self._check()
+
+    async def run(self, set_guards: SetGuards | None) -> None:
+        """Keep the mesh up until cancelled. It stays up afterwards.
+
+        Args:
+            set_guards: `NodeNetworks.set_mesh`; None if the node has no task networks, as with an IPv6 data address.
+        """
+        self._set_guards = set_guards or self._set_guards_directly
+        try:
+            while True:
+                self._wake.clear()
+                await self._check()
+                await self._switch_data_address()
+                await wait_with_timeout(self._clock, self._check_interval_s(), self._wake.wait())
+        finally:
+            if self._tunnel is not None:
+                self._tunnel.close()
+
+    async def wait_for_check(self) -> None:
+        """Wait for the end of the next pass, after which `report` may have changed."""
+        async with self._checked:
+            await self._checked.wait()
+
+    async def wait_until_ready(self) -> None:
+        """Wait until a node that has just joined is about to switch to its mesh address, which restarts this process.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION with the cause and the fix.
+        """
+        deadline_s = self._clock.monotonic() + JOIN_TIMEOUT_S
+        while not self._is_ready:
+            if self.problem:
+                raise precondition(self.problem)
+            if self._clock.monotonic() > deadline_s:
+                raise precondition(
+                    f"the managers did not admit it within {JOIN_TIMEOUT_S:g} s: check that they have a leader, and "
+                    "that this node can reach their control port"
+                )
+            await self.wait_for_check()
+
+    def forget(self) -> None:
+        """Have the next pass erase the key and take the mesh down. A node on the mesh then restarts this process."""
+        self._state, self._is_state_lost, self._is_ready = MeshState(self._state.node_id), False, False
+        self._wake.set()
+
+    async def leave(self) -> None:
+        """Like `forget`, for a node that has left its swarm, and wait for that pass."""
+        self.set_node("")
+        await self._check()
+
+    def _check_interval_s(self) -> float:
+        if self._waiting_since_s is not None and not self._status.problem:
+            return JOINING_CHECK_INTERVAL_S
+        return CHECK_INTERVAL_S if self._state.config or self._node_env.is_on_mesh else IDLE_CHECK_INTERVAL_S
+
+    async def _check(self) -> None:
+        """Run one pass, and update the report. Never raises."""
+        async with self._lock:
+            unsupported = support.mesh_unsupported_reason(self._node_env.public_addr)
+            try:
+                await self._reconcile(unsupported)
+            except SwarmError as error:
+                self._record_failure(error.message)
+            else:
+                self._failing_since_s = None
+                self._status = replace(self._status, problem="")
+            self.is_capable = not unsupported
+            report = replace(self._status, problem=unsupported or self._status.problem)
+            self.report = None if report == MeshReport() else report
+        async with self._checked:
+            self._checked.notify_all()
+
+    def _record_failure(self, message: str) -> None:
+        now_s = self._clock.monotonic()
+        if self._failing_since_s is None:
+            self._failing_since_s = now_s
+            _log.warning("mesh_check_failed", error=message)
+        elif now_s - self._failing_since_s >= PROBLEM_DELAY_S:
+            self._status = replace(self._status, problem=message)
+
+    async def _reconcile(self, unsupported: str) -> None:
+        state = self._state
+        if self._is_state_lost:
+            return
+        if state.config is None:
+            await self._take_down()
+            return
+        if unsupported:
+            raise precondition(unsupported)
+        tunnel = self._open_tunnel()
+        await tunnel.ensure_key(state.peers)
+        await self._describe(state.config, tunnel)
+        if state.own is None:
+            return
+        make_directory(self._marker)
+        await self._set_guards(MeshLayout.of(state.config, state.own, state.peers.values()))
+        await tunnel.sync(state.config, state.own, state.peers)
+        await self._save(replace(state, working_endpoints=tunnel.selector.working_endpoints))
+        if self._status.address != state.own.address:
+            level = _log.warning if tunnel.driver is MeshDriver.USERSPACE else _log.info
+            level("mesh_up", address=state.own.address, driver=tunnel.driver.value, peers=len(state.peers))
+        self._status = replace(self._status, address=state.own.address, driver=tunnel.driver)
+        is_current = state.data_address == self._state.data_address  # an update may have come during this pass
+        self._is_ready = self._may_use_address(state.config, state.own, tunnel) and is_current
+
+    def _open_tunnel(self) -> MeshTunnel:
+        from swarmpy.worker.network.mesh.device import MeshDevice
+        from swarmpy.worker.network.mesh.tunnel import MeshTunnel
+
+        if self._tunnel is None:
+            self._tunnel = MeshTunnel(
+                MeshDevice(self._node_env.state_dir, self._key),
+                self._files,
+                self._clock,
+                working_endpoints=self._state.working_endpoints,
+                sync_supervisor=partial(self._call_supervisor, "sync_wireguard"),
+                on_driver_exit=self._wake.set,
+            )
+        return self._tunnel
+
+    async def _describe(self, config: MeshConfig, tunnel: MeshTunnel) -> None:
+        """Update the key and the endpoints in the report, and check that the mesh fits this machine.
+
+        The key is left out until the check has passed, because the managers admit any node that reports one.
+        """
+        from swarmpy.worker.network.mesh import underlay
+
+        node_env = self._node_env
+        if not node_env.is_on_mesh and (problem := await asyncio.to_thread(self._conflict, config)):
+            raise precondition(problem)
+        # The advertised host is the public address of a manager behind 1:1 NAT. It defaults to `--addr`.
+        advertised = "" if self._advertised_host == node_env.addr else self._advertised_host
+        external = (self._configured_endpoint, advertised)
+        endpoints = underlay.own_endpoints(node_env.public_addr, external, config.address_range)
+        self._status = replace(
+            self._status,
+            public_key=tunnel.public_key,
+            endpoints=endpoints,
+            underlay_mtu=await asyncio.to_thread(underlay.underlay_mtu, endpoints),
+            driver=tunnel.driver or support.available_driver(),
+        )
+
+    def _conflict(self, config: MeshConfig) -> str:
+        overlap = support.range_problem(config.address_range, support.local_ranges(self._node_env))
+        return overlap or ("" if self._marker.exists() else support.port_problem(config.port))
+
+    def _may_use_address(self, config: MeshConfig, own: MeshPeer, tunnel: MeshTunnel) -> bool:
+        """Return whether the node may use its mesh address. It switches only once some running peer has responded.
+
+        Raises:
+            SwarmError: none has responded in time.
+        """
+        running = [peer for node_id, peer in self._state.peers.items() if node_id not in self._down]
+        is_connected = not running or any(peer.public_key in tunnel.connected for peer in running)
+        if not own.is_active or is_connected or self._node_env.is_on_mesh:
+            self._waiting_since_s = None
+            return own.is_active
+        if self._waiting_since_s is None:
+            self._waiting_since_s = self._clock.monotonic()
+        if self._clock.monotonic() - self._waiting_since_s > HANDSHAKE_TIMEOUT_S:
+            hosts = ", ".join(peer.observed_endpoint or next(iter(peer.endpoints), "?") for peer in running[:3])
+            raise precondition(
+                f"no other node has responded on port {config.port}/udp (tried {hosts}): open that port between the "
+                "nodes in all firewalls; of two nodes behind NAT, one needs it forwarded"
+            )
+        return False
+
+    async def _save(self, state: MeshState) -> None:
+        if state != self._saved:
+            await asyncio.to_thread(self._files.save_state, state)
+            self._saved = state
+
+    async def _take_down(self) -> None:
+        """Erase the key and the state. The device and the guards go once no process uses the mesh address."""
+        self._files.erase()
+        self._saved, self._status, self._waiting_since_s, self._is_ready = None, MeshReport(), None, False
+        if self._node_env.is_on_mesh:
+            return
+        if self._marker.exists():
+            await self._open_tunnel().remove()
+            await self._set_guards(None)
+            shutil.rmtree(self._marker, ignore_errors=True)
+            _log.info("mesh_removed")
+        self._tunnel = None
+
+    async def _switch_data_address(self) -> None:
+        """Have swarmpyd restart this process and the data plane, if they must use another data address."""
+        if not self.next_data_addr:
+            return
+        _log.info("data_address_switching", to=self.next_data_addr)
+        try:
+            await self._call_supervisor("set_mesh_addr", address=self._state.data_address or None)
+        except SwarmError as error:
+            _log.warning("data_address_switch_failed", error=error.message)
+
+    async def _call_supervisor(self, op: str, **fields: object) -> None:
+        supervisor = AsyncSupervisorClient(socket_path(self._node_env.state_dir))
+        try:
+            await supervisor.call(op, given=None, **fields)
+        except SwarmError as error:
+            if error.code is Code.INVALID_ARGUMENT:
+                raise precondition("swarmpyd is still of an earlier release: restart it") from error
+            raise
+        finally:
+            supervisor.close()
+
+    async def _set_guards_directly(self, layout: MeshLayout | None) -> None:
+        from swarmpy.worker.network.mesh import guards
+
+        if layout is None:
+            await asyncio.to_thread(guards.remove_guards, self._key)
+        else:
+            await asyncio.to_thread(guards.install_guards, self._key, layout)
