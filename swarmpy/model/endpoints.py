@@ -121,7 +121,9 @@ def host_mode_ports(host_ports: Iterable[HostPort], ports: Iterable[ServicePort]
     The remaining ports are only for traffic from cluster nodes.
     """
     published = {(port.target, port.transport) for port in ports if port.mode is PublishMode.HOST}
-    return tuple(port for port in host_ports if (port.target, port.transport) in published)
+    found = [port for port in host_ports if (port.target, port.transport) in published]
+    bound = {port.target_port for port in found if port.address}
+    return tuple(port for port in found if port.address or port.target_port not in bound)
 
 
 class ServiceNetwork(Model, frozen=True):

@@ -13,6 +13,7 @@ import random
 import socket
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_address
 from typing import Final
 
 from swarmpy import legacy_messages
@@ -71,11 +72,15 @@ class PortPool:
         self.user_ports: set[_PortKey] = set()
         self._freed_s: dict[int, float] = {}
 
-    def allocate(self, ports: Iterable[ServicePort]) -> tuple[HostPort, ...]:
+    def allocate(self, ports: Iterable[ServicePort], *, are_forwarded: bool = False) -> tuple[HostPort, ...]:
         """Allocate a host port for each service port. A target gets the same number for TCP and UDP.
 
         A host-mode port keeps its published number and has an address. Other ports have no address: only cluster nodes
         use them, at the data address.
+
+        Args:
+            are_forwarded: the task has its own network namespace. On the mesh, a host-mode port on one public address
+                then gets a second port for the other nodes, listed first, because they do not connect outside the mesh.
 
         Raises:
             SwarmError: UNAVAILABLE if another task still holds a host-mode port; FAILED_PRECONDITION if such a port
@@ -85,10 +90,17 @@ class PortPool:
         try:
             for port_group in _group_by_host_port(ports):
                 picked += self._allocate_group(port_group)
+            if are_forwarded:
+                for port in [*filter(self._is_outside_mesh, picked)]:
+                    picked[:0] = self._allocate_group([ServicePort(target=port.target, transport=port.transport)])
         except SwarmError:
             self.release(picked)
             raise
         return tuple(picked)
+
+    def _is_outside_mesh(self, port: HostPort) -> bool:
+        address = port.reached_at(self._address)
+        return self._public_address != self._address != address and not ip_address(address).is_loopback
 
     def mark_allocated(self, ports: Iterable[HostPort]) -> None:
         """Mark ports as allocated, such as those that a previous worker gave to running tasks."""

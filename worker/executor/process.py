@@ -102,7 +102,7 @@ class ProcessExecutor:
         self._cgroups.create(assignment.id, assignment.version.task.limits)
         if held:
             self._ports.mark_allocated(held)
-        ports = held or self._ports.allocate(assignment.version.ports)
+        ports = held or self._ports.allocate(assignment.version.ports, are_forwarded=has_own_network(assignment))
         if has_own_network(assignment):
             try:
                 await self._attach(assignment, ports)

@@ -199,7 +199,7 @@ class ContainerExecutor:
         ports = assignment.version.ports
         if on_host_network(assignment):
             return target_ports(ports)
-        return self._ports.allocate(ports)
+        return self._ports.allocate(ports, are_forwarded=True)
 
     async def start(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> StartedProcess:
         task_id = assignment.id
