@@ -131,6 +131,14 @@ class Namespaces:
     def address(self, number: int) -> str:
         return f"10.83.0.{number}"
 
+    def mac(self, number: int) -> str:
+        return f"02:83:00:00:00:{number:02x}"
+
+    @property
+    def switch(self) -> Path:
+        """The network namespace with the device `bridge`, which all traffic crosses."""
+        return self._spaces.path(_HUB)
+
     def cut(self, one: int, other: int, *, both_ways: bool = True) -> None:
         """Drop all traffic from node `one` to `other`, and by default in the reverse direction too."""
         self._cut |= {(one, other), (other, one)} if both_ways else {(one, other)}
@@ -181,7 +189,7 @@ class Namespaces:
         self._spaces.ip(
             _HUB,
             # A fixed MAC address, so that the peers' ARP entries stay valid after `reset`.
-            f"link add {port} type veth peer name eth0 address 02:83:00:00:00:{number:02x} netns {namespace}",
+            f"link add {port} type veth peer name eth0 address {self.mac(number)} netns {namespace}",
             f"link set {port} master bridge up",
         )
         self._spaces.ip(str(number), f"address add {self.address(number)}/24 dev eth0", "link set eth0 up")

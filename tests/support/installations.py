@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.archive import write_launchers
-from scripts.cluster import ROOT, Cluster, Node, until
+from scripts.cluster import ROOT, Cluster, Network, Node, until
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.provision.archive import Manifest, pack, read_archive
 
@@ -57,8 +57,8 @@ def release_name(archive: Path) -> str:
 class InstalledCluster(Cluster):
     """A cluster with a stand-in for systemd, which restarts a swarmpyd that fails, unless its node is in `stopped`."""
 
-    def __init__(self, spec: ClusterSpec | None) -> None:
-        super().__init__(spec=spec)
+    def __init__(self, spec: ClusterSpec | None, network: Network | None = None) -> None:
+        super().__init__(spec=spec, network=network)
         self.stopped: set[Node] = set()
         self._notify_socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._notify_socket.bind(str(self.root / "notify"))
@@ -115,10 +115,14 @@ class InstalledCluster(Cluster):
 
 @asynccontextmanager
 async def installed_cluster(
-    *installed: Path | None, managers: int = 1, spec: ClusterSpec | None = None, sources: Path = ROOT
+    *installed: Path | None,
+    managers: int = 1,
+    spec: ClusterSpec | None = None,
+    sources: Path = ROOT,
+    network: Network | None = None,
 ) -> AsyncIterator[InstalledCluster]:
     """Run a node for each archive. For None, the node runs `sources` as if they had been installed with pip."""
-    cluster = InstalledCluster(spec)
+    cluster = InstalledCluster(spec, network)
     supervising = asyncio.create_task(cluster.supervise())
     try:
         for archive in installed:
