@@ -39,6 +39,7 @@ HELPER_MODULES: Final = frozenset(
         "processes",
         "report",
         "simulated_usage",
+        "steady_load",
         "trio",
     }
 )
@@ -54,6 +55,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
     "install": {"sshd": "openssh-server"},
+    "lost_worker": {"nginx": "nginx-light", "haproxy": "haproxy"},
     "move": {"busybox": "busybox-static", "rsync": "rsync"},
     "overlay": {"wrk": "wrk", "nginx": "nginx-light", "curl": "curl"},
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},

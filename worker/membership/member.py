@@ -237,6 +237,8 @@ class ClusterComponents:
 
     def _on_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
         self.endpoints.set_unreachable_nodes(node_ids)
+        if self._runtime.containers is not None:
+            self._runtime.containers.peers.set_unreachable_nodes(node_ids)
 
     def _report_tunnel(self, result: TunnelResult) -> None:
         self.session.report_tunnel(result)
