@@ -77,7 +77,7 @@ from swarmpy.manager.membership.directory import RaftPeerAddressSync
 from swarmpy.manager.membership.level_guard import FeatureLevelGuard
 from swarmpy.manager.membership.loop import MembershipReconciler
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY, RaftMemberRecord, load_or_join
-from swarmpy.manager.mesh.loop import MeshAdmitter
+from swarmpy.manager.mesh.admission_loop import MeshAdmitter
 from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper

@@ -43,6 +43,7 @@ class Reason(enum.StrEnum):
     # Why a task has no node yet
     NO_NODE = "no_node"
     NODE_NOT_READY = "node_not_ready"
+    NODE_OFF_MESH = "node_off_mesh"
     NODE_NOT_ACTIVE = "node_not_active"
     MISSING_CAPABILITY = "missing_capability"
     UNMET_CONSTRAINT = "unmet_constraint"

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts import advice
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
+from swarmpy.manager.alerts.mesh import mesh_issues
 from swarmpy.manager.alerts.outages import (
     find_awaited_node,
     only_eligible_nodes,
@@ -131,6 +132,7 @@ def find_issues(
             _record(findings, "service", service, _check_replicas(view, service, down, now))
             _record(findings, "service", service, _check_update(view, service, now))
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
+    findings.issues += mesh_issues(view, now)
     findings.issues = [_with_stack(view, issue) for issue in findings.issues]
     _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))

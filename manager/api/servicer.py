@@ -27,6 +27,7 @@ from swarmpy.manager.api.data_overrides import acknowledge_data, override_member
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
 from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.logs import LogSubscriptionBroker, read_logs
+from swarmpy.manager.api.mesh import MeshApi
 from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
 from swarmpy.manager.api.paging import fill_page
@@ -46,6 +47,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.secret import Secret, SecretSpec
@@ -98,6 +100,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         self._rollbacks = RollbacksApi(store, clock)
         self._nodes = NodesApi(store, clock, demotion_blocker)
         self._reboots = RebootsApi(store, clock)
+        self._mesh = MeshApi(store, clock)
         self._tasks = TasksApi(store)
         self._cluster = ClusterSettingsApi(store, clock, random_bytes)
         self._keys = ClusterKeysApi(store, clock, random_bytes)
@@ -118,6 +121,14 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             spec = msgspec.structs.replace(spec, logs=self._cluster.get().spec.logs)
         cluster = await self._cluster.update(request.version, spec, checked_request_id(request))
         return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
+
+    async def GetMeshImpact(self, request: pb.GetMeshImpactRequest, context: Any) -> types.MeshImpact:
+        impact = self._mesh.impact(from_proto(request.mesh, MeshSpec), force=request.force)
+        return cast(types.MeshImpact, to_proto(impact))
+
+    async def ConvertToMesh(self, request: pb.ConvertToMeshRequest, context: Any) -> pb.ConvertToMeshResponse:
+        await self._mesh.convert(from_proto(request.mesh, MeshSpec), checked_request_id(request), force=request.force)
+        return pb.ConvertToMeshResponse()
 
     async def GetJoinTokens(self, request: pb.GetJoinTokensRequest, context: Any) -> pb.GetJoinTokensResponse:
         tokens = cast(types.JoinTokens, to_proto(self._cluster.tokens()))

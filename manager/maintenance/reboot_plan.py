@@ -79,12 +79,12 @@ def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s:
     reboots = [(node, node.reboot) for node in view.all(NODES) if node.reboot is not None]
     started = [(node, reboot) for node, reboot in reboots if reboot.step is not RebootStep.QUEUED]
     for node, reboot in started:
-        if action := _Turn(view, raft, node, reboot, now_s).next_action(leader_since_s):
+        if action := Turn(view, raft, node, reboot, now_s).next_action(leader_since_s):
             return action
     queued = [(node, reboot) for node, reboot in reboots if reboot.step is RebootStep.QUEUED]
     if not queued or any(holds_queue(node, reboot) for node, reboot in started):
         return None
-    node, reboot = min(queued, key=lambda pair: _rank(pair[0], raft))
+    node, reboot = min(queued, key=lambda pair: turn_order(pair[0], raft))
     return SetReboot(node, replace(reboot, step=RebootStep.WAITING, since=now_s))
 
 
@@ -145,7 +145,7 @@ def summarize_reboots(view: StoreView) -> str:
     return ", ".join(parts)
 
 
-def _rank(node: Node, raft: RaftStatus) -> tuple[bool, bool, bool, str]:
+def turn_order(node: Node, raft: RaftStatus) -> tuple[bool, bool, bool, str]:
     """Order the workers first, since they risk least, and the leader last, so that leadership changes only once."""
     is_leader = node.manager is not None and node.manager.raft_id == raft.member_id
     return node.state is NodeState.DOWN, node.manager is not None, is_leader, node.name
@@ -164,8 +164,8 @@ def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
 
 
 @dataclass(frozen=True)
-class _Turn:
-    """The decisions about one node that has left the queue."""
+class Turn:
+    """The decisions about one node that has left the queue. The conversion to the mesh shares the public steps."""
 
     view: StoreView
     raft: RaftStatus
@@ -176,30 +176,38 @@ class _Turn:
     def next_action(self, leader_since_s: float) -> Action | None:
         node, step = self.node, self.reboot.step
         if step is RebootStep.RECOVERING:
-            return self._proceed(None, self._unrecovered())
+            return self.recover()
         if node.boot_id != self.reboot.boot_id:  # by our order or not, it has rebooted
-            return self._proceed(RebootStep.RECOVERING)
+            return self.proceed(RebootStep.RECOVERING)
         if step is RebootStep.FAILED:
             return None
         if node.state is not NodeState.READY or reports_shutdown(node):
             is_skipped = step is RebootStep.WAITING and node.state is NodeState.DOWN and node.manager is None
-            return self._proceed(None, () if is_skipped else [f"waits for the node to come back{self._unlock_hint()}"])
+            return self.proceed(None, () if is_skipped else [f"waits for the node to come back{self._unlock_hint()}"])
         if step is RebootStep.REBOOTING:
             return self._order(leader_since_s)
         if Capability.REBOOT not in node.description.capabilities:
             return SetReboot(node, failed(self.reboot, NOT_ALLOWED, self.now_s))
-        if step is RebootStep.WAITING:
-            return self._proceed(RebootStep.DRAINING, self._risks(), self._updates())
-        if step is RebootStep.DRAINING:
-            return self._hand_over() or self._proceed(RebootStep.STOPPING, self._moves(), self._risks())
-        count = sum(task.occupies_node for task in self.view.find(TASKS, "node_id", node.id))
-        return self._proceed(RebootStep.REBOOTING, ["waits for its tasks to stop"] if count else ())
+        return (self._hand_over() if step is RebootStep.DRAINING else None) or self.vacate()
+
+    def vacate(self) -> SetReboot | None:
+        """Advance from WAITING towards REBOOTING, which begins once the node has no tasks."""
+        if self.reboot.step is RebootStep.WAITING:
+            return self.proceed(RebootStep.DRAINING, self._risks(), self._updates())
+        if self.reboot.step is RebootStep.DRAINING:
+            return self.proceed(RebootStep.STOPPING, self._moves(), self._risks())
+        count = sum(task.occupies_node for task in self.view.find(TASKS, "node_id", self.node.id))
+        return self.proceed(RebootStep.REBOOTING, ["waits for its tasks to stop"] if count else ())
+
+    def recover(self) -> SetReboot | None:
+        """End the turn once the managers and the replicas are back."""
+        return self.proceed(None, self._unrecovered())
 
     def _unlock_hint(self) -> str:
         is_locked = self.node.manager is not None and cluster_spec(self.view).autolock
         return ", and for `swarmpy swarm unlock` on it" if is_locked else ""
 
-    def _proceed(self, step: RebootStep | None, *obstacles: Iterable[str]) -> SetReboot | None:
+    def proceed(self, step: RebootStep | None, *obstacles: Iterable[str]) -> SetReboot | None:
         """Take the next step (None: end the reboot), or else record the first obstacle."""
         reboot = self.reboot
         if message := next((one for kind in obstacles for one in kind), ""):
@@ -213,7 +221,7 @@ class _Turn:
         is_safe = may_restart(node, self.raft)
         if self.now_s >= max(reboot.since, node.updated_at, leader_since_s) + ORDER_TIMEOUT_S:
             if reboot.is_canceled:
-                return self._proceed(RebootStep.RECOVERING)
+                return self.proceed(RebootStep.RECOVERING)
             cause = "see `journalctl -u swarmpyd` there" if is_safe else "the other managers need it for their quorum"
             return SetReboot(
                 node, failed(reboot, f"it did not reboot within {ORDER_TIMEOUT_S:g} s: {cause}", self.now_s)
@@ -237,7 +245,7 @@ class _Turn:
                     yield (
                         f"waits for {member_names(service.name, sorted(missing))} to be ready before it stops "
                         f"{member_names(service.name, sorted(here))}; to continue anyway, which can cost a quorum, "
-                        "reboot with --force"
+                        "repeat the command with --force"
                     )
 
     def _missing_managers(self) -> Iterator[str]:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import precondition
 from swarmpy.manager.maintenance import reboot_plan
-from swarmpy.manager.maintenance.requests import manager_problem, summarize
+from swarmpy.manager.maintenance.requests import manager_problem, refuse_during_mesh_switch, summarize
 from swarmpy.manager.policy.data_moves import bounded, has_no_other_node
 from swarmpy.manager.store.tables import MANAGERS, NODES, TASKS, UPGRADES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
@@ -30,6 +30,7 @@ def check(view: StoreView, nodes: Sequence[Node], *, force: bool) -> None:
             f"the upgrade to {upgrade.release_version} has not ended: see `swarmpy swarm upgrade`, and end it with "
             "--finalize or --rollback before you reboot nodes"
         )
+    refuse_during_mesh_switch(view)
     new = [node for node in nodes if _starts_over(node)]
     problems = [f"node {node.name} cannot be rebooted: {why}" for node in new if (why := _problem(view, node, force))]
     if new:
@@ -48,11 +49,17 @@ def queued(node: Node, revision: int, now_s: float, *, force: bool) -> NodeReboo
 
 def warnings(view: StoreView, nodes: Sequence[Node]) -> list[str]:
     """Return what the reboots of these nodes will interrupt, as far as the present placement shows."""
-    found = list(_manager_warnings(view, nodes))
-    for node in sorted(nodes, key=lambda node: node.name):
-        for service, tasks in reboot_plan.tasks_by_service(view, node):
-            found.append(_interruption(view, node, service, tasks))
-    return bounded(list(dict.fromkeys(filter(None, found))))
+    return bounded([*_manager_warnings(view, nodes), *interruptions(view, nodes, "reboots")])
+
+
+def interruptions(view: StoreView, nodes: Sequence[Node], verb: str) -> list[str]:
+    """Return which services are interrupted if these nodes are emptied in turn. `verb` is what a node does then."""
+    found = (
+        _interruption(view, node, service, tasks, verb)
+        for node in sorted(nodes, key=lambda node: node.name)
+        for service, tasks in reboot_plan.tasks_by_service(view, node)
+    )
+    return list(dict.fromkeys(filter(None, found)))
 
 
 def _starts_over(node: Node) -> bool:
@@ -85,15 +92,15 @@ def _manager_warnings(view: StoreView, nodes: Sequence[Node]) -> Iterator[str]:
         yield "each manager will be locked after its reboot, and the reboots wait for `swarmpy swarm unlock` on it"
 
 
-def _interruption(view: StoreView, node: Node, service: Service, tasks: Sequence[Task]) -> str:
-    """Return how a node's reboot interrupts a service with these tasks on it; empty if they move without a gap."""
+def _interruption(view: StoreView, node: Node, service: Service, tasks: Sequence[Task], verb: str) -> str:
+    """Return how a node's turn interrupts a service with these tasks on it; empty if they move without a gap."""
     name, spec = service.name, service.spec
     if spec.restart.condition is RestartCondition.NONE:
         return f"{name} will stop on node {node.name}, and its restart condition does not let it start again"
     if spec.mode.kind.is_job:
         return f"job {name} will be interrupted on node {node.name}, and those tasks will start over"
     if spec.mode.kind.is_global:
-        return f"global service {name} will be down on each node while that node reboots"
+        return f"global service {name} will be down on each node while that node {verb}"
     others = [task for task in view.find(TASKS, "service_id", service.id) if task.node_id != node.id]
     subject = (
         f"{name} will lack {len(tasks)} of its replicas"
@@ -102,9 +109,9 @@ def _interruption(view: StoreView, node: Node, service: Service, tasks: Sequence
     )
     if any(reboot_plan.stays_with_its_data(view, task) for task in tasks):
         source = next((f" ({mount.source})" for mount in local_mounts(spec.task)), "")
-        return f"{subject} while node {node.name} reboots, because its data{source} is there"
+        return f"{subject} while node {node.name} {verb}, because its data{source} is there"
     if has_no_other_node(view, service, node):
-        return f"{subject} while node {node.name} reboots, because no other node can take it"
+        return f"{subject} while node {node.name} {verb}, because no other node can take it"
     if writable_mounts(spec.task) and spec.update.order is UpdateOrder.STOP_FIRST:
         return f"{subject} while it moves off node {node.name}, because it must stop first to release its volume"
     return ""

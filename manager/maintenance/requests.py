@@ -12,6 +12,7 @@ from swarmpy.manager.maintenance.plan import with_new_nodes, with_nodes
 from swarmpy.manager.maintenance.reboot_plan import holds_queue
 from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model.mesh import MeshPhase
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import (
@@ -43,6 +44,7 @@ def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str) 
             "end it with --finalize or --rollback"
         )
     _refuse_during_reboots(view)
+    refuse_during_mesh_switch(view)
     require_unlock_key(view, unlock_key, "one that crashes during the upgrade")
     upgrade = Upgrade(
         UPGRADE_ID, version=last.version if last else 0, release_version=archives[0].version, archives=tuple(archives)
@@ -85,6 +87,11 @@ def summarize(problems: Sequence[str]) -> str:
     """Return the problems of several nodes as one message."""
     more = f"; and {len(problems) - 5} more nodes" if len(problems) > 5 else ""
     return "; ".join(sorted(problems)[:5]) + more
+
+
+def refuse_during_mesh_switch(view: StoreView) -> None:
+    if get_cluster(view).mesh_status.phase is MeshPhase.SWITCHING:
+        raise precondition("nodes are switching to the mesh: wait until `swarmpy swarm update --mesh` has ended")
 
 
 def _refuse_during_reboots(view: StoreView) -> None:

@@ -14,7 +14,7 @@ An admitted node keeps its place through a report without a key or with a proble
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, ip_address
 from itertools import chain
 from typing import NamedTuple
 
@@ -49,6 +49,8 @@ def _for_phase(node: Node, mesh: NodeMesh, phase: MeshPhase) -> NodeMesh:
     """Decide whether a node may still use its former address. Once switching has begun, only an admitted one may."""
     if phase is MeshPhase.ACTIVE or (phase is MeshPhase.SWITCHING and not mesh.public_key):
         return mesh.as_required()
+    if mesh.public_key and node.data_addr == mesh.address:  # it may have switched after a restored snapshot was saved
+        return replace(mesh, is_active=True)
     return mesh if mesh.is_active else replace(mesh, former_address=node.data_addr)
 
 
@@ -63,7 +65,9 @@ class _Registry:
         self._subnet = subnet
         self.last_address = last_address
         self._holders = {node.mesh.public_key: node for node in nodes if node.mesh and node.mesh.public_key}
-        self._free = self._free_addresses({node.mesh.address for node in nodes if node.mesh})
+        self._assigned = {node.mesh.address for node in nodes if node.mesh}
+        self._in_use = {node.data_addr for node in nodes if node.uses_mesh_device}
+        self._free = self._free_addresses(self._assigned | self._in_use)
 
     def admit(self, node: Node) -> NodeMesh:
         mesh, report = node.mesh or NodeMesh(), node.description.mesh or MeshReport()
@@ -75,14 +79,21 @@ class _Registry:
             return replace(mesh, problem="")
         if problem := self._refusal(node, report):
             return replace(mesh, public_key="", problem=problem)
-        address = mesh.address or next(self._free, "")
+        address = mesh.address or self._assign(node)
         if not address:
             problem = f"the mesh range {self._subnet} has no free address: remove a node that is no longer needed"
             return replace(mesh, problem=problem)
-        if not mesh.address:
-            self.last_address = address
         self._holders[report.public_key] = node
         return replace(mesh, address=address, public_key=report.public_key, problem="")
+
+    def _assign(self, node: Node) -> str:
+        """Return an address for a node; empty if none is free. One that a restored swarm has forgotten is kept."""
+        if node.uses_mesh_device and node.data_addr not in self._assigned and self._contains(node.data_addr):
+            self._assigned.add(node.data_addr)
+            return node.data_addr
+        address = next(self._free, "")
+        self.last_address = address or self.last_address
+        return address
 
     def _refusal(self, node: Node, report: MeshReport) -> str:
         holder = self._holders.get(report.public_key)
@@ -96,7 +107,7 @@ class _Registry:
         return ""
 
     def _contains(self, address: str) -> bool:
-        return IPv4Address(address) in self._subnet
+        return ip_address(address) in self._subnet
 
     def _free_addresses(self, used: set[str]) -> Iterator[str]:
         first, end = int(self._subnet.network_address) + 1, int(self._subnet.broadcast_address)

@@ -85,7 +85,10 @@ def check_ready(_requirements: NodeRequirements, info: NodeInfo) -> PendingReaso
         return _NOT_READY
     if info.node.spec.availability is not Availability.ACTIVE:
         return _NOT_ACTIVE
-    return PendingReason(info.node.cordon_reason, (Reason.NODE_NOT_READY,)) if info.node.is_cordoned else None
+    if not info.node.is_cordoned:
+        return None
+    cause = Reason.NODE_OFF_MESH if info.node.is_off_mesh else Reason.NODE_NOT_READY
+    return PendingReason(info.node.cordon_reason, (cause,))
 
 
 def check_capabilities(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:

@@ -131,6 +131,8 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
     for one in nodes:
         if one.reboot is not None:
             yield f"node {one.name} is queued for a reboot: wait for that, or run `swarmpy node reboot --cancel`"
+        if one.mesh is not None and one.mesh.turn is not None:
+            yield f"node {one.name} is switching to the mesh: wait for that"
         if problem := release_problem(one):
             yield problem
 

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from swarmpy.model.backup_target import TargetCredentials
     from swarmpy.model.config import ConfigSpec
     from swarmpy.model.issues import ClusterIssue
+    from swarmpy.model.mesh import MeshSpec
     from swarmpy.model.network import NetworkSpec
     from swarmpy.model.node import NodeSpec
     from swarmpy.model.release import ReleasePolicy, UpdateHook
@@ -112,6 +113,7 @@ __all__ = [
     "ListedService",
     "LogBatch",
     "LogLine",
+    "MeshSpec",
     "MissingNode",
     "ModeKind",
     "MuteKind",
@@ -184,6 +186,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.backup_target": "TargetCredentials",
     "swarmpy.model.config": "ConfigSpec",
     "swarmpy.model.issues": "ClusterIssue",
+    "swarmpy.model.mesh": "MeshSpec",
     "swarmpy.model.network": "NetworkSpec",
     "swarmpy.model.node": "NodeSpec",
     "swarmpy.model.release": "ReleasePolicy UpdateHook",

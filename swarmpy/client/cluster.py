@@ -23,6 +23,7 @@ from swarmpy.digest import hex_digest
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens
 from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.mesh import MeshImpact, MeshSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.tokens import new_token
@@ -58,6 +59,24 @@ class ClusterCalls:
         request.spec.logs.SetInParent()  # without the field, the manager keeps the current log settings
         response = await self._call(self._stub.UpdateCluster, request, timeout_s)
         return from_proto(response.cluster, Cluster)
+
+    async def check_mesh(self, spec: MeshSpec, *, force: bool = False, timeout_s: float | None = None) -> MeshImpact:
+        """Return what `convert_to_mesh` would interrupt, or raise the error with which it would refuse."""
+        request = pb.GetMeshImpactRequest(force=force)
+        fill(request.mesh, spec)
+        return from_proto(await self._call(self._stub.GetMeshImpact, request, timeout_s), MeshImpact)
+
+    async def convert_to_mesh(self, spec: MeshSpec, *, force: bool = False, timeout_s: float | None = None) -> None:
+        """Have the managers move the swarm onto a WireGuard mesh, which replaces all tasks and cannot be undone.
+
+        `Cluster.mesh_status` and `Node.mesh` show the progress. Repeating the call does no harm.
+
+        Args:
+            force: stop members of a service even while others are missing.
+        """
+        request = pb.ConvertToMeshRequest(request_id=self._call.request_id(), force=force)
+        fill(request.mesh, spec)
+        await self._call(self._stub.ConvertToMesh, request, timeout_s)
 
     async def consensus(self, *, timeout_s: float | None = None) -> Consensus:
         """Return the Raft status as seen by this node's manager. Needs no quorum."""

@@ -25,7 +25,8 @@ def route_url(route: RouteSpec, edge: EdgeSpec) -> str:
 
 def port_urls(service: Service, nodes: Iterable[Node]) -> list[str]:
     """Return an HTTP URL on a ready node for each TCP port that the load balancer publishes."""
-    any_node = min((node.addr for node in nodes if node.state is NodeState.READY and node.addr), default="")
+    serving = (node for node in nodes if node.state is NodeState.READY and not node.is_off_mesh)
+    any_node = min((node.addr for node in serving if node.addr), default="")
     urls = []
     for port in service.endpoint.ports:
         if port.published and port.transport is Transport.TCP and port.mode is PublishMode.INGRESS:

@@ -26,6 +26,11 @@ DATA_PATH_PORT: Final = 4789
 def cluster_document(cluster: Cluster, roots: Sequence[RootCertificate] = ()) -> Document:
     """Return the swarm's document; `roots` are its root CA certificates."""
     spec = cluster.spec
+    mesh = spec.mesh and {
+        "Range": spec.mesh.address_range,
+        "Port": spec.mesh.port,
+        "State": cluster.mesh_status.phase.value,
+    }
     return {
         "ID": cluster.id,
         "Version": {"Index": cluster.version},
@@ -52,6 +57,7 @@ def cluster_document(cluster: Cluster, roots: Sequence[RootCertificate] = ()) ->
         "DataPathPort": spec.data_path_port or DATA_PATH_PORT,
         "DefaultAddrPool": list(spec.default_addr_pools or (DEFAULT_ADDR_POOL,)),
         "SubnetSize": spec.default_addr_mask,
+        **({"Mesh": mesh} if mesh else {}),
     }
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from swarmpy.docker_json.cluster import node_tls
 from swarmpy.docker_json.fragments import Document, generic_rows, resources_document
 from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.model.mesh import MeshReport, NodeMesh
 from swarmpy.model.node import RESOURCE_PREFIX, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Node, NodeDescription
 from swarmpy.model.results import ConsensusMember, RootCertificate
 from swarmpy.model.states import enum_name
@@ -88,7 +89,18 @@ def node_document(node: Node, member: ConsensusMember | None = None, roots: Sequ
         "Learner": node.manager.learner,
         **_replication_status(member),
     }
-    return OmitEmptyDocument(document, ManagerStatus=manager)
+    return OmitEmptyDocument(document, ManagerStatus=manager, Mesh=node.mesh and _mesh_status(node, node.mesh))
+
+
+def _mesh_status(node: Node, mesh: NodeMesh) -> Document:
+    report = node.description.mesh or MeshReport()
+    return OmitEmptyDocument(
+        {"State": node.mesh_text, "Addr": mesh.address, "PublicKey": mesh.public_key},
+        Endpoints=list(node.mesh_endpoints),
+        LinkMTU=report.underlay_mtu,
+        Driver=report.driver.value,
+        Message=node.mesh_message,
+    )
 
 
 def _replication_status(member: ConsensusMember | None) -> Document:

@@ -89,6 +89,8 @@ def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:
             yield event("reachable" if after.manager.reachable else "unreachable")
         if after.manager.leader and not before.manager.leader:
             yield event("leader")
+    if after.mesh_text != before.mesh_text:
+        yield event(f"mesh-{after.mesh_text}", after.mesh_problem)
     was_open = before.reboot is not None and not before.reboot.is_canceled
     if after.reboot is not None and not after.reboot.is_canceled:
         if not was_open or after.reboot.step is not before.reboot_step:

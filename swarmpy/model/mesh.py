@@ -139,3 +139,19 @@ class MeshConfig(Model, frozen=True):
     mtu: int
     is_converting: bool = False
     refused: dict[str, str] = {}
+
+
+class MeshNodeImpact(Model, frozen=True):
+    """What a node's switch affects: the number of its tasks by service, and its containers on cluster networks."""
+
+    name: str = ""
+    tasks: dict[str, int] = {}
+    containers: tuple[str, ...] = ()
+
+
+class MeshImpact(Model, frozen=True):
+    """The preview of a conversion: the settings with their chosen range, the nodes to switch, and the interruptions."""
+
+    spec: MeshSpec = MeshSpec()
+    nodes: tuple[MeshNodeImpact, ...] = ()
+    warnings: tuple[str, ...] = ()

@@ -203,6 +203,12 @@ class Node(Model, frozen=True):
         return self.mesh is not None and bool(self.mesh.public_key) and self.data_addr == self.mesh.address
 
     @property
+    def uses_mesh_device(self) -> bool:
+        """Whether the node says that it is on a mesh. The managers may not know, if they were restored from before."""
+        report = self.description.mesh
+        return report is not None and bool(report.address) and report.address == self.data_addr
+
+    @property
     def is_off_mesh(self) -> bool:
         """Whether the node has to be on the mesh but is not. It then has no tasks, endpoints or routes."""
         return self.mesh is not None and self.mesh.is_active and not self.mesh.former_address and not self.is_on_mesh
@@ -230,6 +236,18 @@ class Node(Model, frozen=True):
         if self.mesh_problem:
             return "failed"
         return "prepared" if self.is_prepared_for_mesh and not self.mesh.is_active else "joining"
+
+    @property
+    def mesh_message(self) -> str:
+        """What the node's switch to the mesh waits for, or else its `mesh_problem`."""
+        turn = None if self.mesh is None else self.mesh.turn
+        return (turn.message if turn else "") or self.mesh_problem
+
+    @property
+    def mesh_endpoints(self) -> tuple[str, ...]:
+        """The node's own addresses for the mesh, and then its observed one."""
+        own = () if self.description.mesh is None else self.description.mesh.endpoints
+        return tuple(dict.fromkeys(filter(None, (*own, self.observed_addr))))
 
     @property
     def is_prepared_for_mesh(self) -> bool:

@@ -133,6 +133,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "UpdateNode RemoveNode": Policy(Runs.LEADER, Role.ADMIN, "change nodes"),
         "GetRebootImpact": Policy(Runs.READ, Role.ADMIN, "reboot nodes"),
         "RebootNodes CancelReboots": Policy(Runs.LEADER, Role.ADMIN, "reboot nodes"),
+        "GetMeshImpact": Policy(Runs.READ, Role.ADMIN, "convert the swarm to the mesh"),
+        "ConvertToMesh": Policy(Runs.LEADER, Role.ADMIN, "convert the swarm to the mesh"),
         "SaveSnapshot": Policy(Runs.READ, Role.ADMIN, "save a snapshot", audit=Audit.CALL),
     },
     "Access": {

@@ -81,6 +81,7 @@ class FakeCluster:
         self.tasks: dict[str, Task] = {}
         self.versions: dict[str, ServiceVersion] = {}
         self.nodes: dict[str, Node] = {}
+        self.mesh_problems: tuple[str, ...] = ()
         self.cluster = Cluster(id=fake_id("cluster", 1), version=1, created_at=NOW)
         self.tokens = JoinTokens(worker="SWMTKN-1-root-worker1", manager="SWMTKN-1-root-manager1")
         self.output, self.broken_logs = list[pb.LogLine](), list[int]()  # lines before each of the next streams fails

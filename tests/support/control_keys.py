@@ -9,8 +9,20 @@ import msgspec
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import precondition
 from swarmpy.model.cluster import ClusterSpec, RootCA
+from swarmpy.model.mesh import (
+    MeshDriver,
+    MeshImpact,
+    MeshNodeImpact,
+    MeshPhase,
+    MeshReport,
+    MeshSpec,
+    MeshStatus,
+    NodeMesh,
+)
 from swarmpy.model.node import NodeSecurity
-from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.model.states import NodeState
+from swarmpy.model.validate.mesh import with_free_range
+from swarmpy.rpc.convert import fill, from_proto, to_proto
 from tests.support.control import FakeCluster, out_of_sequence_error
 
 # ruff: noqa: N802  # gRPC's names
@@ -37,6 +49,27 @@ class KeyCalls:
         changed = msgspec.structs.replace(self._cluster.cluster, spec=spec, unlock_key=key)
         fill(response.cluster, self._cluster.put(changed))
         return response
+
+    def GetMeshImpact(self, request: Any, context: Any) -> Any:
+        nodes = (MeshNodeImpact("n1", {"web": 2, "db": 1}), MeshNodeImpact("n2", containers=("debug",)))
+        spec = with_free_range(from_proto(request.mesh, MeshSpec), {})
+        return to_proto(MeshImpact(spec, nodes, tuple(self._cluster.warnings)))
+
+    def ConvertToMesh(self, request: Any, context: Any) -> Any:
+        """Convert the nodes that are up at once, unless there are `mesh_problems`."""
+        problems, replace = self._cluster.mesh_problems, msgspec.structs.replace
+        for number, node in enumerate(list(self._cluster.nodes.values()), 1):
+            mesh = NodeMesh(f"10.253.0.{number}", f"key{number}=", is_active=not problems)
+            if node.state is NodeState.READY:
+                report = MeshReport(mesh.public_key, (node.addr,), 1500, MeshDriver.KERNEL, mesh.address)
+                described = replace(node.description, mesh=report, capabilities=("mesh",))
+                data_addr = node.data_addr if problems else mesh.address
+                self._cluster.put(replace(node, mesh=mesh, description=described, data_addr=data_addr))
+        cluster = self._cluster.cluster
+        status = MeshStatus(MeshPhase.PREPARING if problems else MeshPhase.ACTIVE, problems)
+        spec = replace(cluster.spec, mesh=from_proto(request.mesh, MeshSpec))
+        self._cluster.put(replace(cluster, spec=spec, mesh_status=status))
+        return pb.ConvertToMeshResponse()
 
     def RotateRoot(self, request: Any, context: Any) -> Any:
         rotations = request.rotations or self._cluster.cluster.root_ca.rotations + 1

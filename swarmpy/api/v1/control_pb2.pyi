@@ -248,6 +248,71 @@ class UpdateClusterResponse(_message.Message):
 Global___UpdateClusterResponse: _TypeAlias = UpdateClusterResponse  # noqa: Y015
 
 @_typing.final
+class GetMeshImpactRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MESH_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    force: _builtins.bool
+    @_builtins.property
+    def mesh(self) -> _types_pb2.MeshSpec: ...
+    def __init__(
+        self,
+        *,
+        mesh: _types_pb2.MeshSpec | None = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mesh", b"mesh"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "mesh", b"mesh"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetMeshImpactRequest: _TypeAlias = GetMeshImpactRequest  # noqa: Y015
+
+@_typing.final
+class ConvertToMeshRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    MESH_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    force: _builtins.bool
+    """stop members of a service even while others are missing"""
+    @_builtins.property
+    def mesh(self) -> _types_pb2.MeshSpec: ...
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        mesh: _types_pb2.MeshSpec | None = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mesh", b"mesh"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "mesh", b"mesh", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConvertToMeshRequest: _TypeAlias = ConvertToMeshRequest  # noqa: Y015
+
+@_typing.final
+class ConvertToMeshResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConvertToMeshResponse: _TypeAlias = ConvertToMeshResponse  # noqa: Y015
+
+@_typing.final
 class GetJoinTokensRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

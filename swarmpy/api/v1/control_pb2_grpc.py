@@ -45,6 +45,16 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateClusterRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateClusterResponse.FromString,
                 _registered_method=True)
+        self.GetMeshImpact = channel.unary_unary(
+                '/swarmpy.api.v1.Control/GetMeshImpact',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetMeshImpactRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_types__pb2.MeshImpact.FromString,
+                _registered_method=True)
+        self.ConvertToMesh = channel.unary_unary(
+                '/swarmpy.api.v1.Control/ConvertToMesh',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ConvertToMeshRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ConvertToMeshResponse.FromString,
+                _registered_method=True)
         self.GetJoinTokens = channel.unary_unary(
                 '/swarmpy.api.v1.Control/GetJoinTokens',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetJoinTokensRequest.SerializeToString,
@@ -328,6 +338,20 @@ class ControlServicer:
 
     def UpdateCluster(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetMeshImpact(self, request, context):
+        """Returns what a conversion to the mesh would interrupt, or the error with which ConvertToMesh would refuse it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConvertToMesh(self, request, context):
+        """Starts the conversion to the mesh. The leader tests all pairs of nodes, and then switches one node at a time.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -692,6 +716,16 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateClusterRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateClusterResponse.SerializeToString,
             ),
+            'GetMeshImpact': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetMeshImpact,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetMeshImpactRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_types__pb2.MeshImpact.SerializeToString,
+            ),
+            'ConvertToMesh': grpc.unary_unary_rpc_method_handler(
+                    servicer.ConvertToMesh,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ConvertToMeshRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ConvertToMeshResponse.SerializeToString,
+            ),
             'GetJoinTokens': grpc.unary_unary_rpc_method_handler(
                     servicer.GetJoinTokens,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetJoinTokensRequest.FromString,
@@ -1017,6 +1051,60 @@ class Control:
             '/swarmpy.api.v1.Control/UpdateCluster',
             swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateClusterRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetMeshImpact(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/GetMeshImpact',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetMeshImpactRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_types__pb2.MeshImpact.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ConvertToMesh(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/ConvertToMesh',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ConvertToMeshRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ConvertToMeshResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -38,6 +38,10 @@ class ControlStub:
     def __new__(cls, channel: _aio.Channel) -> ControlAsyncStub: ...
     GetCluster: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetClusterRequest, _control_pb2.GetClusterResponse]
     UpdateCluster: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateClusterRequest, _control_pb2.UpdateClusterResponse]
+    GetMeshImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetMeshImpactRequest, _types_pb2.MeshImpact]
+    """Returns what a conversion to the mesh would interrupt, or the error with which ConvertToMesh would refuse it."""
+    ConvertToMesh: _grpc.UnaryUnaryMultiCallable[_control_pb2.ConvertToMeshRequest, _control_pb2.ConvertToMeshResponse]
+    """Starts the conversion to the mesh. The leader tests all pairs of nodes, and then switches one node at a time."""
     GetJoinTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetJoinTokensRequest, _control_pb2.GetJoinTokensResponse]
     RotateJoinToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.RotateJoinTokenRequest, _control_pb2.GetJoinTokensResponse]
     AddJoinToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.AddJoinTokenRequest, _control_pb2.AddJoinTokenResponse]
@@ -122,6 +126,10 @@ class ControlAsyncStub(ControlStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetCluster: _aio.UnaryUnaryMultiCallable[_control_pb2.GetClusterRequest, _control_pb2.GetClusterResponse]  # type: ignore[assignment]
     UpdateCluster: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateClusterRequest, _control_pb2.UpdateClusterResponse]  # type: ignore[assignment]
+    GetMeshImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetMeshImpactRequest, _types_pb2.MeshImpact]  # type: ignore[assignment]
+    """Returns what a conversion to the mesh would interrupt, or the error with which ConvertToMesh would refuse it."""
+    ConvertToMesh: _aio.UnaryUnaryMultiCallable[_control_pb2.ConvertToMeshRequest, _control_pb2.ConvertToMeshResponse]  # type: ignore[assignment]
+    """Starts the conversion to the mesh. The leader tests all pairs of nodes, and then switches one node at a time."""
     GetJoinTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.GetJoinTokensRequest, _control_pb2.GetJoinTokensResponse]  # type: ignore[assignment]
     RotateJoinToken: _aio.UnaryUnaryMultiCallable[_control_pb2.RotateJoinTokenRequest, _control_pb2.GetJoinTokensResponse]  # type: ignore[assignment]
     AddJoinToken: _aio.UnaryUnaryMultiCallable[_control_pb2.AddJoinTokenRequest, _control_pb2.AddJoinTokenResponse]  # type: ignore[assignment]
@@ -215,6 +223,22 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.UpdateClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.UpdateClusterResponse, _abc.Awaitable[_control_pb2.UpdateClusterResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def GetMeshImpact(
+        self,
+        request: _control_pb2.GetMeshImpactRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_types_pb2.MeshImpact, _abc.Awaitable[_types_pb2.MeshImpact]]:
+        """Returns what a conversion to the mesh would interrupt, or the error with which ConvertToMesh would refuse it."""
+
+    @_abc_1.abstractmethod
+    def ConvertToMesh(
+        self,
+        request: _control_pb2.ConvertToMeshRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ConvertToMeshResponse, _abc.Awaitable[_control_pb2.ConvertToMeshResponse]]:
+        """Starts the conversion to the mesh. The leader tests all pairs of nodes, and then switches one node at a time."""
 
     @_abc_1.abstractmethod
     def GetJoinTokens(

@@ -82,6 +82,8 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
     nodes.sort(key=lambda one: (natural_sort_key(one.name), one.id))
     rows = [_row(one, local_node_id, root_ca) | {"Upgrade": steps.get(one.id, "")} for one in nodes]
     columns = COLUMNS | {"REBOOT": "Reboot"} if any(one.reboot_text for one in nodes) else COLUMNS
+    if any(one.mesh_text for one in nodes):
+        columns = columns | {"MESH": "Mesh"}
     show_list(session, columns | {"UPGRADE": "Upgrade"} if steps else columns, rows, format_=format_, quiet=quiet)
 
 
@@ -273,6 +275,7 @@ def _row(one: Node, local_node_id: str, root_ca: RootCA) -> dict[str, Any]:
         "EngineVersion": one.description.engine_version,
         "Addr": one.addr,
         "Reboot": one.reboot_text.capitalize(),
+        "Mesh": one.mesh_text.capitalize(),
         "TLSStatus": "Unknown" if not one.description.hostname else "Ready" if is_current else "Needs Rotation",
         "Labels": sorted_by_key(one.spec.labels),
     }

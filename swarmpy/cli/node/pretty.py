@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy import units
 from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.model.mesh import MeshReport, NodeMesh
 from swarmpy.model.node import ManagerStatus, Node
 from swarmpy.model.states import enum_name
 
@@ -41,6 +42,8 @@ def _lines(node: Node, member: ConsensusMember | None) -> Iterator[str]:
         yield _line("Data Address", node.data_addr, 1)
     if node.manager is not None:
         yield from _manager_lines(node.manager, member)
+    if node.mesh is not None:
+        yield from _mesh_lines(node, node.mesh)
     yield "Platform:"
     yield _line("Operating System", description.platform.os, 1)
     yield _line("Architecture", description.platform.arch, 1)
@@ -54,6 +57,21 @@ def _lines(node: Node, member: ConsensusMember | None) -> Iterator[str]:
         yield _line("Container Runtime", description.container_runtime)
         yield _line("Storage Driver", description.storage_driver)
     yield from _pair_lines("Engine Labels", description.engine_labels)
+
+
+def _mesh_lines(node: Node, mesh: NodeMesh) -> Iterator[str]:
+    report = node.description.mesh or MeshReport()
+    values = {
+        "State": node.mesh_text.capitalize(),
+        "Message": node.mesh_message,
+        "Address": mesh.address,
+        "Public Key": mesh.public_key,
+        "Endpoints": ", ".join(node.mesh_endpoints),
+        "Link MTU": str(report.underlay_mtu or ""),
+        "Driver": report.driver.value,
+    }
+    yield "Mesh:"
+    yield from (_line(name, value, 1) for name, value in values.items() if value)
 
 
 def _manager_lines(manager: ManagerStatus, member: ConsensusMember | None) -> Iterator[str]:

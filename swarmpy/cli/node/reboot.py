@@ -10,8 +10,9 @@ import click
 from swarmpy.cli.batch import confirm
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.output.formats import show_list
+from swarmpy.cli.polling import poll_managers
 from swarmpy.cli.session import Session
-from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.errors import precondition
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.reboot import MAX_NODES, RebootStep
 from swarmpy.model.states import NodeState
@@ -19,9 +20,6 @@ from swarmpy.model.states import NodeState
 if TYPE_CHECKING:
     from swarmpy.client import Client
 
-POLL_INTERVAL_S: Final = 0.5
-UNREACHABLE_TIMEOUT_S: Final = 900.0
-"""How long the command waits for its manager, which may be rebooting too."""
 COLUMNS: Final = {"NODE": "Node", "REBOOT": "Reboot", "MESSAGE": "Message"}
 EPILOG: Final = """\b
 Examples:
@@ -108,22 +106,10 @@ def _start(session: Session, nodes: Sequence[Node], *, force: bool, asks: bool) 
 
 async def _follow(session: Session, client: Client, nodes: Sequence[Node]) -> None:
     """Print each node's steps until all reboots have ended. Raises FAILED_PRECONDITION unless all have succeeded."""
-    import asyncio
-    import time
-
     pending, missed = {node.id: node for node in nodes}, list[str]()
     shown = {node.id: RebootStep.QUEUED.value for node in nodes}
-    seen_at_s = time.monotonic()
     while pending:
-        await asyncio.sleep(POLL_INTERVAL_S)
-        try:
-            latest = {node.id: node for node in await client.nodes.list()}
-        except SwarmError as error:
-            if error.code is Code.PERMISSION_DENIED or time.monotonic() > seen_at_s + UNREACHABLE_TIMEOUT_S:
-                raise
-            session.warn_once(f"Waiting for a manager: {error.message}")
-            continue
-        seen_at_s = time.monotonic()
+        latest = {node.id: node for node in await poll_managers(session, client.nodes.list)}
         for before in list(pending.values()):
             text, is_rebooted = _progress(before, latest.get(before.id))
             if shown[before.id] != text:

@@ -1,12 +1,23 @@
-"""The mesh flags of `swarm init` and `swarm update`."""
+"""The mesh flags of `swarm init` and `swarm update`, and the conversion that `swarm update --mesh` follows."""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
 
+from swarmpy.cli.batch import confirm
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
-from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshSpec
+from swarmpy.cli.polling import poll_managers
+from swarmpy.cli.session import Session
+from swarmpy.errors import precondition
+from swarmpy.model import features
+from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshImpact, MeshPhase, MeshSpec, MeshStatus
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeState
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
 
 MESH_FLAGS: Final = (
     Flag("mesh", "", "Send all application traffic between nodes through WireGuard; cannot be turned off"),
@@ -23,3 +34,83 @@ def requested_mesh(flags: FlagValues, current: MeshSpec | None = None) -> MeshSp
         return None
     base, port = current or MeshSpec(), flags.number("mesh-port")
     return MeshSpec(flags.text("mesh-range") or base.address_range, base.port if port is None else port)
+
+
+def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, force: bool) -> int:
+    """Convert the swarm to the mesh, or follow a conversion in progress. Return the exit status."""
+    cluster = session.run(lambda client: client.cluster.get()).cluster
+    spec = requested_mesh(flags, cluster.spec.mesh)
+    if spec is None:
+        if cluster.spec.mesh is not None:
+            raise precondition("the mesh cannot be turned off: to do without it, create a new swarm")
+        session.echo("The swarm has no mesh.")
+        return 0
+    if cluster.feature_level < features.MESH:  # an older manager would not know the calls
+        raise precondition("a manager of this cluster does not know the mesh: upgrade all managers first")
+    impact = session.run(lambda client: client.cluster.check_mesh(spec, force=force))
+    is_new = cluster.spec.mesh is None
+    if not is_new and cluster.mesh_status.phase is MeshPhase.ACTIVE:
+        session.echo("The swarm is already on the mesh.")
+        return 0
+    preview = "\n".join(_preview(impact))
+    if not (asks and (is_new or force)):
+        session.echo(preview)
+    elif not confirm(session, preview):
+        session.echo("Nothing was changed.")
+        return 1
+    session.run(lambda client: client.cluster.convert_to_mesh(impact.spec, force=force))
+    session.echo("The managers continue if you press Ctrl-C. To follow them again, run `swarmpy swarm update --mesh`.")
+    if not detach:
+        session.run(lambda client: _follow(session, client))
+    return 0
+
+
+def _preview(impact: MeshImpact) -> Iterator[str]:
+    yield f"Nodes will get mesh addresses in {impact.spec.address_range}. This cannot be undone."
+    yield f"First, every pair of nodes is tested: {impact.spec.port}/udp must be open between them."
+    yield "Then one node at a time switches to the mesh, and its tasks are replaced:"
+    for node in impact.nodes:
+        yield f"  {node.name}: {', '.join(f'{name} ({count})' for name, count in sorted(node.tasks.items())) or 'none'}"
+    for warning in impact.warnings:
+        yield f"  - {warning}"
+    for node in impact.nodes:
+        if node.containers:
+            yield (
+                f"  - these standalone containers on node {node.name} keep running, but lose their connections to "
+                f"other nodes for a moment: {', '.join(node.containers)}"
+            )
+
+
+async def _follow(session: Session, client: Client) -> None:
+    """Print each node's steps until the conversion has ended. Raises FAILED_PRECONDITION if it cannot start."""
+    shown: dict[str, str] = {}
+
+    async def read() -> tuple[MeshStatus, list[Node]]:
+        return (await client.cluster.get()).cluster.mesh_status, await client.nodes.list()
+
+    while True:
+        status, nodes = await poll_managers(session, read)
+        for node in sorted(nodes, key=lambda node: node.name):
+            if (text := _progress(node)) != shown.get(node.id, ""):
+                session.echo(f"{node.name}: {text}")
+                shown[node.id] = text
+        if status.problems:
+            raise precondition(
+                "no node has switched, and traffic flows as before:\n"
+                + "".join(f"  - {problem}\n" for problem in status.problems)
+                + "The managers keep checking, and continue as soon as this is fixed."
+            )
+        if status.phase is MeshPhase.ACTIVE:
+            break
+    session.echo("The swarm is on the mesh.")
+    for node in sorted((node for node in nodes if not node.is_on_mesh), key=lambda node: node.name):
+        session.warn(f"Warning: node {node.name} is not on the mesh yet, and gets no tasks until it is.")
+
+
+def _progress(node: Node) -> str:
+    turn = node.mesh.turn if node.mesh else None
+    if turn is not None:
+        return ": ".join(filter(None, (node.mesh_text, turn.message)))
+    if node.is_on_mesh:
+        return f"on the mesh as {node.data_addr}"
+    return "down" if node.state is NodeState.DOWN else node.mesh_text or "joining"

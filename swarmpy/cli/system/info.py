@@ -173,6 +173,10 @@ def _lines(session: Session, node: NodeInfo, swarm: SwarmInfo | None, problem: s
     yield f" Node Address: {node.addr}"
     if node.data_addr:
         yield f" Data Address: {node.data_addr}"
+    if (mesh := description.mesh) is not None and mesh.public_key:
+        yield f" Mesh Address: {mesh.address or 'none'}"
+        yield f" Mesh Driver: {mesh.driver or 'none'}"
+        yield f" Mesh Endpoints: {', '.join(mesh.endpoints) or 'none'}"
     if node.dns_addr:
         yield f" DNS: {node.dns_addr}"
     if node.metrics_addr:
@@ -223,6 +227,8 @@ def _swarm_lines(cluster: ClusterInfo, nodes: list[Node]) -> Iterator[str]:
     yield f"  Leader: {cluster.leader_addr or 'none'}"
     yield f"  Managers: {sum(one.spec.role is NodeRole.MANAGER for one in nodes)}"
     yield f"  Nodes: {len(nodes)} ({sum(one.state is NodeState.READY for one in nodes)} ready)"
+    if spec.mesh is not None:
+        yield f"  Mesh: {cluster.cluster.mesh_status.phase}, {spec.mesh.address_range}, {spec.mesh.port}/udp"
     yield f"  Heartbeat: {spec.heartbeat_period_s:g}s"
     yield f"  Task History Limit: {spec.task_history_limit}"
     yield f"  Log Retention: {spec.logs.retention_s / 86400:g}d, {units.human_bytes(spec.logs.budget_bytes)} per node"

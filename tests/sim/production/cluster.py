@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -26,6 +26,8 @@ from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
 from swarmpy.manager.maintenance.reboot_loop import RebootRunner
+from swarmpy.manager.mesh.admission_loop import MeshAdmitter
+from swarmpy.manager.mesh.conversion_loop import MeshConverter
 from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
@@ -69,7 +71,8 @@ class SimulatedCluster:
         self._random_bytes, self._request_ids = random_source(), itertools.count(1)
         self._api_store = GuardedStore(store, (check_roles, check_changes), ())
         self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
-        self.raft = FakeGroup()
+        self.raft, self._observer = FakeGroup(), observer
+        self.broken_pairs: list[str] = []
         self._term: list[asyncio.Task] = []
 
     async def elect_leader(self) -> None:
@@ -78,7 +81,7 @@ class SimulatedCluster:
         store, clock, random_bytes = self.store, self.clock, self._random_bytes
         dispatcher = Dispatcher(store, clock)
         self._routes = RoutesServicer(self._api_store, clock, dispatcher)
-        sessions = DispatcherServicer(
+        self._sessions = sessions = DispatcherServicer(
             dispatcher,
             LogBroker(dispatcher, random_bytes),
             store,
@@ -103,6 +106,8 @@ class SimulatedCluster:
             Orchestrator(store, clock=clock, random_bytes=random_bytes),
             ConstraintEnforcer(store),
             RebootRunner(store, self.raft, clock, self._order_reboot),
+            MeshAdmitter(store),
+            MeshConverter(store, self.raft, clock, self._test_pairs),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.has_reported),
             BackupRunner(store, clock, self.backup_store),
             TaskReaper(store),
@@ -110,6 +115,15 @@ class SimulatedCluster:
         )
         work = [*(loop.run() for loop in loops), *(worker.connect(sessions) for worker in self.workers.values())]
         self._term = [self._group.create_task(one) for one in work]
+
+    def add_worker(self, name: str) -> Worker:
+        """Start a node whose row has been stored."""
+        self.workers[name] = worker = Worker(name, self.clock, self._observer)
+        self._term.append(self._group.create_task(worker.connect(self._sessions)))
+        return worker
+
+    async def _test_pairs(self, node_ids: Sequence[str]) -> list[str]:
+        return self.broken_pairs
 
     async def _order_reboot(self, node_id: str, boot_id: str) -> str:
         return self.workers[node_id].order_reboot(boot_id)

@@ -129,6 +129,9 @@ class Operations:
         else:
             await self._call(ADMIN, "RebootNodes", refs=self.rng.sample(NODE_NAMES, self.rng.randint(1, 3)))
 
+    async def convert_to_mesh(self) -> None:
+        await self._call(ADMIN, "ConvertToMesh")
+
     async def move_volume(self) -> None:
         """Move a volume to any node, or cancel its move."""
         name = self.rng.choice(sorted(self.model.data_nodes))
@@ -248,6 +251,7 @@ OPERATIONS = {
     Operations.roll_back_stack: 1,
     Operations.drain: 2,
     Operations.reboot: 2,
+    Operations.convert_to_mesh: 1,
     Operations.acknowledge_data: 1,
     Operations.lose_node: 2,
     Operations.change_leader: 1,
@@ -262,6 +266,7 @@ DATA_OPERATIONS = {
     Operations.roll_back: 1,
     Operations.drain: 2,
     Operations.reboot: 1,
+    Operations.convert_to_mesh: 0.5,
     Operations.acknowledge_data: 1,
     Operations.lose_node: 2,
     Operations.change_leader: 2,

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy import __version__
 from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.api.v1 import edge_pb2
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, decoder
@@ -25,6 +26,7 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.dataplane.endpoints import EndpointTable
+from tests.sim.production.mesh import MeshDevice
 
 TICK_S = 0.5
 STARTUP_S = 2.0
@@ -75,6 +77,9 @@ class Worker:
         self.processes: dict[str, Process] = {}
         self.volumes: set[str] = set()
         self.endpoints = EndpointTable()
+        self.mesh = MeshDevice(name)
+        self._description = replace(DESCRIPTION, hostname=name)
+        self._announced = self._self_description()
         self.routes: dict[str, tuple[str, RouteSpec]] = {}
         self.is_reachable = True
         self.boots, self.boot_time_s, self.reboot_refusal = 1, 30.0, ""
@@ -93,15 +98,27 @@ class Worker:
         while True:
             if self.is_reachable:
                 self._outbox = outbox = asyncio.Queue()
-                hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.name, data_addr=self.name)
+                self._announced = description, data_addr = self._self_description()
+                hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.name, data_addr=data_addr)
                 hello.boot_id = str(self.boots)
-                hello.description.CopyFrom(to_proto(replace(DESCRIPTION, hostname=self.name)))
+                hello.description.CopyFrom(to_proto(description))
                 hello.reports.extend(map(_report, self.processes.values()))
                 self._send(hello=hello)
                 self.report_volumes()
+                if self.routes:
+                    self._send(edge_status=edge_pb2.EdgeStatus(revision=0))
                 with contextlib.suppress(SwarmError):  # the leader ended the session
                     await servicer.Session(_read(outbox), self)
             await self._clock.sleep(TICK_S)
+
+    def _self_description(self) -> tuple[NodeDescription, str]:
+        has_mesh = Capability.MESH in self._description.capabilities
+        return replace(self._description, mesh=self.mesh.report if has_mesh else None), self.mesh.data_addr
+
+    def downgrade(self) -> None:
+        """Run the last release that had no mesh."""
+        capabilities = tuple(one for one in DESCRIPTION.capabilities if one != Capability.MESH)
+        self._description = replace(self._description, capabilities=capabilities, engine_version="0.3.0")
 
     def disconnect(self, *, loses_power: bool) -> None:
         if self._outbox is not None:
@@ -126,6 +143,10 @@ class Worker:
 
     def tick(self) -> None:
         self._send(heartbeat=pb.Heartbeat())
+        self.mesh.tick()
+        if self._outbox is not None and self._announced != self._self_description():
+            self._announced = self._self_description()
+            self._outbox.put_nowait(None)  # the next session reports it
         now_s = self._clock.now()
         if self.returns_at is not None and now_s >= self.returns_at:
             self.returns_at, self.is_reachable = None, True
@@ -146,7 +167,9 @@ class Worker:
         if kind == "assignments":
             self._assign(message.assignments)
         elif kind == "endpoints":
-            self.endpoints.apply(decoder().decode(message.endpoints.update))
+            update = decoder().decode(message.endpoints.update)
+            self.endpoints.apply(update)
+            self.mesh.apply(update)
             self._send(endpoints_applied=pb.EndpointsApplied(revision=self.endpoints.revision))
         elif kind == "edge":
             if message.edge.complete:

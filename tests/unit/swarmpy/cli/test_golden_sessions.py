@@ -49,6 +49,14 @@ class Director:
         """warn SENTENCE: what the manager says to the next create or update."""
         self._cluster.warnings = [sentence] if sentence else []
 
+    def do_level(self, level: str) -> None:
+        """level NUMBER: the cluster's feature level."""
+        self._cluster.put(msgspec.structs.replace(self._cluster.cluster, feature_level=int(level)))
+
+    def do_mesh_problem(self, message: str) -> None:
+        """mesh-problem [MESSAGE]: what keeps the next conversion from starting."""
+        self._cluster.mesh_problems = (message,) if message else ()
+
     def do_moved(self, text: str) -> None:
         """moved IMAGE CHARACTER: the registry has a digest of 64 such characters under that name now."""
         image, character = text.split()

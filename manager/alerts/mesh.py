@@ -1,0 +1,75 @@
+"""Issues of nodes that cannot use the mesh, and of a conversion to it that does not advance. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.store.tables import MANAGERS, NODES
+from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.mesh import MeshDriver, NodeMesh
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeState
+
+JOIN_GRACE_S: Final = 30.0
+"""How long a node that reports no problem may take to come onto the mesh."""
+TURN_STUCK_S: Final = 600.0
+_FOLLOW: Final = "`swarmpy swarm update --mesh` shows the progress"
+
+
+def mesh_issues(view: StoreView, now_s: float) -> Iterator[ClusterIssue]:
+    cluster = find_cluster(view)
+    if cluster is None:
+        return
+    for node in view.all(NODES):
+        if node.mesh is not None:
+            yield from _node_issues(node, node.mesh, now_s)
+        elif cluster.spec.mesh is None and node.uses_mesh_device and node.state is not NodeState.DOWN:
+            cause = "the swarm was restored from a snapshot that was saved before its conversion"
+            fix = "run `swarmpy swarm update --mesh`, with the former `--mesh-range` and `--mesh-port` if you set them"
+            yield _issue(node, Condition.MESH_FAILED, "is on a mesh that the swarm does not know", cause, fix)
+    leaders = (node for node in view.find(NODES, "group", MANAGERS) if node.manager and node.manager.leader)
+    if (problems := cluster.mesh_status.problems) and (leader := next(leaders, None)):
+        cause = problems[0] + (f"; and {len(problems) - 1} more" if len(problems) > 1 else "")
+        fix = "fix that, and the conversion continues; `swarmpy swarm update --mesh` lists all problems"
+        issue = _issue(leader, Condition.MESH_CONVERSION_STUCK, "cannot start the switch to the mesh", cause, fix)
+        yield replace(issue, key=issue_key(Condition.MESH_CONVERSION_STUCK, cluster.id))  # the same under any leader
+
+
+def _node_issues(node: Node, mesh: NodeMesh, now_s: float) -> Iterator[ClusterIssue]:
+    if mesh.turn is not None and mesh.turn.message and now_s - mesh.turn.since >= TURN_STUCK_S:
+        cause, fix = f"its switch {mesh.turn.message}", f"fix what it waits for, and it continues; {_FOLLOW}"
+        issue = _issue(node, Condition.MESH_CONVERSION_STUCK, "holds up the conversion to the mesh", cause, fix)
+        yield replace(issue, since=mesh.turn.since)
+    if node.state is NodeState.DOWN:
+        return
+    fix = f"make that change on {node.name}; `swarmpy info` there shows its state"
+    if node.is_off_mesh and (node.mesh_problem or now_s - node.updated_at >= JOIN_GRACE_S):
+        cause = node.mesh_problem
+        if not cause:
+            cause = "it has not switched to its mesh address"
+            fix = f"check that the mesh's UDP port is open, and read `journalctl -u swarmpyd` on {node.name}"
+        yield _issue(node, Condition.MESH_FAILED, "is not on the mesh, so it has no tasks or ports", cause, fix)
+    elif node.is_on_mesh and node.mesh_problem:
+        yield _issue(node, Condition.MESH_FAILED, "cannot maintain its mesh device", node.mesh_problem, fix)
+    if node.description.mesh is not None and node.description.mesh.driver is MeshDriver.USERSPACE and mesh.address:
+        cause = "its kernel has no WireGuard module, and wireguard-go is slower and takes more CPU"
+        fix = f"install a kernel with the module on {node.name}, and reboot it"
+        yield _issue(node, Condition.MESH_IN_USERSPACE, "runs the mesh with wireguard-go", cause, fix)
+
+
+def _issue(node: Node, condition: Condition, summary: str, cause: str, fix: str) -> ClusterIssue:
+    return ClusterIssue(
+        key=issue_key(condition, node.id),
+        severity=(Severity.CRITICAL if condition is Condition.MESH_FAILED else Severity.WARNING).value,
+        kind="node",
+        object_id=node.id,
+        name=node.name,
+        summary=f"node {node.name or node.id} {summary}",
+        cause=cause,
+        fix=fix,
+        condition=condition.value,
+    )

@@ -1,0 +1,131 @@
+"""Planning of a running swarm's conversion to the mesh, from the cluster's `mesh_status` and the nodes. Pure.
+
+    phase       what happens                                               the phase ends when
+    preparing   every node that is up is admitted and sets up its device   every pair of them has passed its test
+    switching   one node at a time takes a turn                            every node uses its mesh address
+
+No task is touched while preparing, so a problem there costs nothing. A turn is a reboot (`maintenance/reboot_plan.py`)
+with another middle step: the node's tasks move or stop, it changes its data address instead of rebooting, and the next
+node waits until the replicas are back. Tasks cannot stay, since they listen on the old address and have the old MTU.
+
+Nodes that are down come last. Then they lose their former addresses, like a node that joins meanwhile, and get no tasks
+until they are on the mesh. All progress is stored, so a new leader continues, and a removed node holds up nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.maintenance.reboot_plan import SetReboot, Turn, holds_queue, turn_order
+from swarmpy.manager.raft.types import RaftStatus
+from swarmpy.manager.store.tables import NODES, UPGRADES, VOLUME_TRANSFERS
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.model.mesh import MeshPhase, MeshStatus, NodeMesh
+from swarmpy.model.node import Node
+from swarmpy.model.reboot import NodeReboot, RebootStep
+from swarmpy.model.states import NodeState
+from swarmpy.model.upgrade import UPGRADE_ID
+from swarmpy.model.wishes import reports_shutdown
+
+MAX_PROBLEMS: Final = 20
+
+
+def live_nodes(view: StoreView) -> list[Node]:
+    return sorted((node for node in view.all(NODES) if node.state is not NodeState.DOWN), key=lambda node: node.name)
+
+
+def blockers(view: StoreView) -> Iterator[str]:
+    """Yield what an admin has to fix or await before any node may switch."""
+    if (upgrade := view.get(UPGRADES, UPGRADE_ID)) is not None and not upgrade.has_ended:
+        yield (
+            f"the upgrade to {upgrade.release_version} has not ended: see `swarmpy swarm upgrade`, and end it with "
+            "--finalize or --rollback"
+        )
+    if any(node.reboot is not None and holds_queue(node, node.reboot) for node in view.all(NODES)):
+        yield "nodes are being rebooted: wait until `swarmpy node reboot` lists none, or run it with --cancel"
+    for node in live_nodes(view):
+        if node.mesh_problem:
+            yield f"node {node.name} cannot join the mesh: {node.mesh_problem}"
+
+
+def unprepared(view: StoreView) -> Iterator[str]:
+    """Yield a message for each node that is expected to set up its device, but has not."""
+    for node in live_nodes(view):
+        if node.is_restarting or not node.is_prepared_for_mesh:
+            yield f"node {node.name} has not set up its WireGuard device: see `journalctl -u swarmpyd` there"
+
+
+def identities(view: StoreView) -> dict[str, tuple[str, str]]:
+    """Return the mesh address and key of each node that is up, by id. A test of pairs holds only for these."""
+    return {node.id: (node.mesh.address, node.mesh.public_key) for node in live_nodes(view) if node.mesh is not None}
+
+
+def bounded_problems(problems: Collection[str]) -> tuple[str, ...]:
+    hidden = len(problems) - MAX_PROBLEMS
+    return (*list(problems)[:MAX_PROBLEMS], *([f"and {hidden} more problems"] if hidden > 0 else []))
+
+
+def next_change(view: StoreView, raft: RaftStatus, now_s: float) -> Node | MeshStatus | None:
+    """Return the node or the status to store next while switching; None if there is only something to wait for."""
+    status = get_cluster(view).mesh_status
+    if status.phase is not MeshPhase.SWITCHING:
+        return None
+    remaining = []
+    for node in view.all(NODES):
+        if node.mesh is None:  # it is joining, and will be off the mesh until it is on it
+            continue
+        if node.mesh.turn is not None:
+            mesh = _advance(Turn(view, raft, node, node.mesh.turn, now_s), node.mesh, status)
+            return None if mesh == node.mesh else replace(node, mesh=mesh)
+        if not node.mesh.is_active:
+            remaining.append((node, node.mesh))
+    if not remaining:
+        return replace(status, phase=MeshPhase.ACTIVE, is_forced=False)
+    node, mesh = min(remaining, key=lambda pair: turn_order(pair[0], raft))
+    if node.state is NodeState.DOWN:
+        return replace(node, mesh=mesh.as_required())
+    turn = NodeReboot(step=RebootStep.WAITING, revision=view.revision, since=now_s, is_forced=status.is_forced)
+    return replace(node, mesh=replace(mesh, turn=turn))
+
+
+def _advance(turn: Turn, mesh: NodeMesh, status: MeshStatus) -> NodeMesh:
+    if turn.reboot.is_forced != status.is_forced:
+        return replace(mesh, turn=replace(turn.reboot, is_forced=status.is_forced))
+    if (change := _next_step(turn)) is None:
+        return mesh
+    is_switching = change.reboot is not None and change.reboot.step is RebootStep.REBOOTING
+    return replace(mesh, turn=change.reboot, is_active=mesh.is_active or is_switching)
+
+
+def _next_step(turn: Turn) -> SetReboot | None:
+    node, step = turn.node, turn.reboot.step
+    if step is RebootStep.RECOVERING:
+        return turn.recover()
+    if node.is_on_mesh:
+        return turn.proceed(RebootStep.RECOVERING)
+    if node.state is NodeState.DOWN and step is RebootStep.WAITING:
+        return turn.proceed(None)
+    if step is RebootStep.REBOOTING:
+        return turn.proceed(step, [f"waits for the node to use its mesh address{_cause(node)}"])
+    if node.state is not NodeState.READY or reports_shutdown(node):
+        return turn.proceed(step, ["waits for the node to come back"])
+    if node.mesh_problem or not node.is_prepared_for_mesh:
+        return turn.proceed(step, [f"waits for the node to set up its WireGuard device{_cause(node)}"])
+    if step is RebootStep.WAITING and (transfers := list(_transfers(turn.view, node))):
+        return turn.proceed(step, transfers)
+    return turn.vacate()
+
+
+def _cause(node: Node) -> str:
+    problem = "it is down" if node.state is NodeState.DOWN else node.mesh_problem
+    return problem and f": {problem}"
+
+
+def _transfers(view: StoreView, node: Node) -> Iterator[str]:
+    """Yield the transfers of volumes that a restart of the node's worker would interrupt."""
+    for transfer in view.all(VOLUME_TRANSFERS):
+        if not transfer.has_ended and node.id in (transfer.node_id, transfer.old_node_id):
+            yield f"waits for the transfer of volume {transfer.name} to end"

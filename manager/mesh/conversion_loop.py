@@ -1,0 +1,116 @@
+"""The leader's `mesh conversion` loop, which tests the pairs of nodes and stores what `conversion.py` decides."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.clock import Clock
+from swarmpy.manager.maintenance.loop import POLL_INTERVAL_S
+from swarmpy.manager.membership.group import RaftGroup
+from swarmpy.manager.mesh import conversion
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
+from swarmpy.model.mesh import MeshPhase, MeshSpec, MeshStatus
+from swarmpy.model.node import Node
+
+_log: Final = structlog.get_logger()
+
+REPORT_DELAY_S: Final = 5.0
+"""How long after a request the nodes' problems may still be those with the previous settings."""
+GRACE_S: Final = 20.0
+"""How long nodes may take to set up their devices and find each other's endpoints before that is a problem."""
+RETRY_INTERVAL_S: Final = 15.0
+
+
+class MeshConverter:
+    """Converts a swarm to the mesh.
+
+    Args:
+        broken_pairs: tests the mesh between the nodes with these ids, and returns a message for each broken pair.
+    """
+
+    def __init__(
+        self, store: Store, raft: RaftGroup, clock: Clock, broken_pairs: Callable[[Sequence[str]], Awaitable[list[str]]]
+    ) -> None:
+        self._store, self._raft, self._clock, self._broken_pairs = store, raft, clock, broken_pairs
+        self._reported: tuple[MeshSpec | None, tuple[str, ...]] = None, ()
+        self._requested_at_s = self._blocked_at_s = 0.0
+
+    async def run(self) -> None:
+        await keep_watching("mesh conversion", self._store, self._follow, CLUSTERS)
+
+    async def _follow(self, watch: Watch) -> None:
+        while True:
+            watch.drain()
+            match _status(self._store.view()).phase:
+                case MeshPhase.ACTIVE:
+                    await watch.next()
+                case MeshPhase.PREPARING:
+                    delay_s = await self._prepare()
+                    await next_or_deadline(watch, self._clock, self._clock.monotonic() + delay_s)
+                case MeshPhase.SWITCHING:
+                    if self._plan(self._store.view()) is None or not await self._store.update(self._advance):
+                        await self._clock.sleep(POLL_INTERVAL_S)
+
+    async def _prepare(self) -> float:
+        """Start switching, or else store why not. Return the seconds until the next attempt."""
+        view = self._store.view()
+        cluster, tested = get_cluster(view), conversion.identities(view)
+        spec, stored = cluster.spec.mesh, cluster.mesh_status.problems
+        if (spec, stored) != self._reported:  # a new leader, or a new request, which clears the problems
+            self._requested_at_s = self._blocked_at_s = self._clock.monotonic()
+        if problems := list(conversion.blockers(view)):
+            self._blocked_at_s = self._clock.monotonic()
+            due_s, retry_s = self._requested_at_s + REPORT_DELAY_S, POLL_INTERVAL_S
+        elif problems := list(conversion.unprepared(view)) or await self._broken_pairs(list(tested)):
+            due_s, retry_s = self._blocked_at_s + GRACE_S, RETRY_INTERVAL_S
+        else:
+            await self._store.update(partial(_start_switching, spec, tested))
+            return POLL_INTERVAL_S
+        is_due = self._clock.monotonic() >= due_s
+        shown = conversion.bounded_problems(problems) if is_due else ()
+        self._reported = spec, shown
+        if shown != stored:
+            await self._store.update(partial(_report, spec, shown))
+        return retry_s if is_due else POLL_INTERVAL_S
+
+    def _plan(self, view: StoreView) -> Node | MeshStatus | None:
+        return conversion.next_change(view, self._raft.status(), self._clock.now())
+
+    def _advance(self, tx: Transaction) -> bool:
+        """Plan again and store the result, and return whether the next step may follow at once."""
+        change = self._plan(tx)
+        if isinstance(change, Node):
+            tx.update(NODES, change)
+            return not (change.maintenance and change.maintenance.message)
+        if change is not None:
+            tx.update(CLUSTERS, replace(get_cluster(tx), mesh_status=change))
+            _log.info("mesh_conversion_completed")
+        return change is not None
+
+
+def _status(view: StoreView) -> MeshStatus:
+    return MeshStatus() if (cluster := find_cluster(view)) is None else cluster.mesh_status
+
+
+def _start_switching(spec: MeshSpec | None, tested: Mapping[str, tuple[str, str]], tx: Transaction) -> None:
+    """Leave the preparing phase, unless something has changed during the test."""
+    cluster = get_cluster(tx)
+    is_unchanged = cluster.spec.mesh == spec and conversion.identities(tx) == tested
+    if is_unchanged and not any(conversion.blockers(tx)) and not any(conversion.unprepared(tx)):
+        status = replace(cluster.mesh_status, phase=MeshPhase.SWITCHING, problems=())
+        tx.update(CLUSTERS, replace(cluster, mesh_status=status))
+
+
+def _report(spec: MeshSpec | None, problems: tuple[str, ...], tx: Transaction) -> None:
+    cluster = get_cluster(tx)
+    if cluster.spec.mesh == spec:
+        tx.update(CLUSTERS, replace(cluster, mesh_status=replace(cluster.mesh_status, problems=problems)))

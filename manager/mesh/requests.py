@@ -1,0 +1,101 @@
+"""The checks before a swarm is converted to the mesh, and the preview of what that will interrupt. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.errors import InvalidSpecError, precondition
+from swarmpy.manager.maintenance import reboot_plan, reboot_requests
+from swarmpy.manager.maintenance.requests import manager_problem, summarize
+from swarmpy.manager.mesh import conversion
+from swarmpy.manager.policy.data_moves import bounded
+from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec, MeshStatus
+from swarmpy.model.node import Node
+from swarmpy.model.reboot import NodeReboot
+from swarmpy.model.states import NodeState
+from swarmpy.model.validate.mesh import check_mesh, with_free_range
+
+
+def converting(view: StoreView, requested: MeshSpec, *, force: bool) -> Cluster:
+    """Return the cluster after a request to convert it. A conversion in progress continues.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT for invalid settings; FAILED_PRECONDITION if the conversion could not succeed, or
+            the request changes settings that nodes already use.
+    """
+    cluster = get_cluster(view)
+    require_feature_level(cluster, "a mesh", features.MESH)
+    if problems := list(check_mesh(replace(cluster.spec, mesh=requested))):
+        raise InvalidSpecError(problems)
+    current, status = cluster.spec.mesh, cluster.mesh_status
+    if current is not None:
+        requested = replace(requested, address_range=requested.address_range or current.address_range)
+        if status.phase is not MeshPhase.PREPARING or any(node.is_on_mesh for node in view.all(NODES)):
+            if requested != current:
+                raise precondition(
+                    f"nodes already use the mesh range {current.address_range} and port {current.port}, so these "
+                    "cannot be changed any more"
+                )
+            is_forced = status.is_forced or (force and status.phase is not MeshPhase.ACTIVE)
+            return replace(cluster, mesh_status=replace(status, problems=(), is_forced=is_forced))
+    mesh = with_free_range(requested, dict(_taken_ranges(view, cluster)))
+    force = force or status.is_forced
+    # Nodes report problems with the current settings until they have the new ones, so those are left to the loop.
+    if obstacles := [*(conversion.blockers(view) if current is None else ()), *_risks(view, force)]:
+        raise precondition(f"the swarm cannot be converted yet: {summarize(obstacles)}")
+    status = MeshStatus(phase=MeshPhase.PREPARING, last_address=status.last_address, is_forced=force)
+    return replace(cluster, spec=replace(cluster.spec, mesh=mesh), mesh_status=status)
+
+
+def impact(view: StoreView, cluster: Cluster) -> MeshImpact:
+    """Return what the rest of a conversion will interrupt, as far as the present placement shows.
+
+    Args:
+        cluster: the result of `converting`.
+    """
+    assert cluster.spec.mesh is not None, "`converting` sets it"
+    remaining = [] if cluster.mesh_status.phase is MeshPhase.ACTIVE else view.all(NODES)
+    nodes = sorted((node for node in remaining if not (node.mesh and node.mesh.is_active)), key=lambda node: node.name)
+    live = [node for node in nodes if node.state is not NodeState.DOWN]
+    warnings = [
+        f"node {node.name} is down, so it cannot be tested; when it returns, it has no tasks until it is on the mesh"
+        for node in nodes
+        if node.state is NodeState.DOWN
+    ]
+    warnings += reboot_requests.interruptions(view, live, "switches")
+    return MeshImpact(cluster.spec.mesh, tuple(_node_impact(view, node) for node in live), tuple(bounded(warnings)))
+
+
+def _node_impact(view: StoreView, node: Node) -> MeshNodeImpact:
+    return MeshNodeImpact(
+        name=node.name,
+        tasks={service.name: len(tasks) for service, tasks in reboot_plan.tasks_by_service(view, node)},
+        containers=tuple(sorted(row.name for row in view.find(ATTACHMENTS, "node_id", node.id))),
+    )
+
+
+def _risks(view: StoreView, force: bool) -> Iterator[str]:
+    yield from filter(None, map(manager_problem, view.all(NODES)))
+    for node in conversion.live_nodes(view):
+        for conflict in reboot_plan.conflicts(view, node, NodeReboot(is_forced=force)):
+            yield f"node {node.name} cannot switch: {conflict}"
+
+
+def _taken_ranges(view: StoreView, cluster: Cluster) -> Iterator[tuple[str, str]]:
+    """Yield the subnets and addresses that the mesh's range would hide, each with its description."""
+    for pool in cluster.spec.default_addr_pools:
+        yield pool, f"the address pool {pool}"
+    for network in view.all(NETWORKS):
+        if subnet := network.subnet or network.spec.subnet:
+            yield subnet, f"the subnet {subnet} of network {network.name}"
+    for node in view.all(NODES):
+        for subnet in node.description.subnets:
+            yield subnet, f"{subnet}, which node {node.name} has a route to"
+        for address in (node.addr, *(() if node.uses_mesh_device else (node.data_addr,))):
+            yield address, f"the address {address} of node {node.name}"

@@ -1,0 +1,246 @@
+"""The mesh on the simulated cluster of `production/`: a real manager, simulated nodes and virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.alerts.mesh import TURN_STUCK_S
+from swarmpy.manager.mesh.conversion_loop import GRACE_S
+from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES
+from swarmpy.manager.store.view import get_cluster
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.issues import Condition
+from swarmpy.model.mesh import MeshDriver, MeshImpact, MeshPhase, MeshSpec, MeshStatus
+from swarmpy.model.network import NetworkSpec
+from swarmpy.model.node import Capability, Node, NodeSpec
+from swarmpy.model.reboot import RebootStep
+from swarmpy.model.spec import Placement, ServiceMode
+from swarmpy.model.states import ModeKind, NodeState
+from swarmpy.rpc.convert import from_proto, to_proto
+from tests.sim.production import model as shop
+from tests.sim.production.cluster import MANAGER, NODE_NAMES
+from tests.sim.production.mesh import key_of
+from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, QUORUM, WEB
+from tests.sim.production.shop import Shop, scenario
+from tests.sim.production.worker import Worker
+
+
+def stored(world: Shop) -> Cluster:
+    return get_cluster(world.cluster.store.view())
+
+
+def all_tasks(world: Shop) -> set[str]:
+    return {process.id for service in (WEB, DATABASE, QUORUM) for process in world.cluster.serving(service)}
+
+
+def step_of(world: Shop, name: str) -> RebootStep | None:
+    return world.cluster.node(name).maintenance_step
+
+
+async def start(world: Shop, *, force: bool = False, **settings) -> None:
+    await world.cluster.call(ADMIN, "ConvertToMesh", mesh=to_proto(MeshSpec(**settings)), force=force)
+
+
+async def finish(world: Shop, always: Callable[[], object] = lambda: True) -> None:
+    await world.until(lambda: stored(world).mesh_status.phase is MeshPhase.ACTIVE, always)
+    await world.cluster.wait(1)
+
+
+async def convert(world: Shop, **settings) -> None:
+    await start(world, **settings)
+    await finish(world)
+
+
+async def join(world: Shop, name: str, prepare: Callable[[Worker], object] = lambda worker: None) -> Worker:
+    node = Node(id=name, spec=NodeSpec(name=name), created_at=world.cluster.clock.now())
+    await world.cluster.store.update(lambda tx: tx.create(NODES, node))
+    worker = world.cluster.add_worker(name)
+    prepare(worker)
+    await world.cluster.wait(5)
+    return worker
+
+
+async def remove(world: Shop, name: str) -> None:
+    world.cluster.workers[name].disconnect(loses_power=True)
+    await world.cluster.call(ADMIN, "RemoveNode", ref=name, force=True)
+    await world.cluster.wait(1)
+
+
+@scenario
+async def test_conversion_replaces_every_task_while_services_keep_their_data_and_quorum(world: Shop) -> None:
+    await world.create(shop.initial_spec(WEB), "agent", mode=ServiceMode(kind=ModeKind.GLOBAL))
+    homes, before = (world.nodes_of(DATABASE), world.nodes_of(QUORUM)), all_tasks(world)
+    impact = from_proto(await world.cluster.call(ADMIN, "GetMeshImpact"), MeshImpact)
+    assert impact.spec == MeshSpec("10.253.0.0/20") and stored(world).spec.mesh is None
+    assert sum(count for node in impact.nodes for count in node.tasks.values()) == len(before) + len(NODE_NAMES)
+    assert f"{DATABASE} will be down while node {homes[0][0]} switches, because its data" in "".join(impact.warnings)
+
+    await start(world)
+    await finish(world, lambda: min(len(world.nodes_of(name)) for name in (WEB, QUORUM, "agent")) >= 2)
+
+    assert all(world.cluster.node(name).is_on_mesh for name in NODE_NAMES)
+    assert (world.nodes_of(DATABASE), world.nodes_of(QUORUM)) == homes
+    assert all_tasks(world).isdisjoint(before) and world.nodes_of("agent") == sorted(NODE_NAMES)
+    backends = world.cluster.backends(world.cluster.service(WEB).id)
+    assert [backend.address[:9] for backend in backends] == ["10.253.0."] * 2
+    device = world.cluster.workers["w1"].mesh
+    assert not device.config.is_converting and not any(peer.former_address for peer in device.peers.values())
+    assert await world.conditions() == set()
+
+
+@scenario
+async def test_a_broken_pair_stops_the_conversion_before_any_task_is_touched(world: Shop) -> None:
+    await world.make_managers(MANAGER)
+    await world.change(NODES, MANAGER, manager=replace(world.cluster.node(MANAGER).manager, leader=True))
+    before, world.cluster.broken_pairs = all_tasks(world), ["w1 cannot reach w2"]
+    await start(world)
+    await world.cluster.wait(GRACE_S / 2)
+    assert stored(world).mesh_status.problems == ()
+    await world.cluster.wait(GRACE_S)
+    assert stored(world).mesh_status.problems == ("w1 cannot reach w2",) and all_tasks(world) == before
+    assert await world.conditions() == {Condition.MESH_CONVERSION_STUCK}
+
+    await start(world, address_range="10.99.0.0/24", port=5000)
+    await world.cluster.wait(5)
+    assert stored(world).mesh_status.problems == ()
+    world.cluster.broken_pairs = []
+    await finish(world)
+    assert all(world.cluster.node(name).data_addr.startswith("10.99.0.") for name in NODE_NAMES)
+
+
+@scenario
+async def test_requests_that_cannot_succeed_are_refused_and_change_nothing(world: Shop) -> None:
+    await world.cluster.call(ADMIN, "CreateNetwork", spec=to_proto(NetworkSpec(name="lan", subnet="10.253.1.0/24")))
+    with pytest.raises(SwarmError, match=r"overlaps the subnet 10\.253\.1\.0/24 of network lan"):
+        await start(world, address_range="10.253.0.0/16")
+    with pytest.raises(SwarmError, match="would hide public addresses"):
+        await start(world, address_range="8.8.0.0/16")
+    with pytest.raises(SwarmError) as refused:
+        await world.cluster.call(OPERATOR, "ConvertToMesh")
+    assert refused.value.code is Code.PERMISSION_DENIED
+    with pytest.raises(SwarmError, match="cannot change the mesh"):
+        spec = to_proto(replace(stored(world).spec, mesh=MeshSpec()))
+        await world.cluster.call(ADMIN, "UpdateCluster", version=stored(world).version, spec=spec)
+    world.cluster.workers["w1"].downgrade()
+    await world.cluster.wait(2)
+    with pytest.raises(SwarmError, match=r"node w1 cannot join the mesh: its release \(0\.3\.0\) has no mesh"):
+        await start(world)
+    await remove(world, "w1")
+    await world.reboot("w2")
+    with pytest.raises(SwarmError, match="nodes are being rebooted"):
+        await start(world)
+    assert stored(world).spec.mesh is None
+
+    await world.cancel()
+    await start(world)
+    assert stored(world).spec.mesh == MeshSpec("172.16.240.0/20")
+
+
+@scenario
+async def test_a_mesh_in_use_cannot_be_changed_turned_off_or_overlapped(world: Shop) -> None:
+    await start(world, address_range="10.0.0.0/23")
+    await world.until(lambda: stored(world).mesh_status.phase is MeshPhase.SWITCHING)
+    with pytest.raises(SwarmError, match="switching to the mesh"):
+        await world.reboot("w3")
+    with pytest.raises(SwarmError, match="cannot be changed any more"):
+        await start(world, port=5000)
+    spec = to_proto(replace(stored(world).spec, mesh=None))
+    await world.cluster.call(ADMIN, "UpdateCluster", version=stored(world).version, spec=spec)
+    assert stored(world).spec.mesh == MeshSpec("10.0.0.0/23")
+
+    with pytest.raises(SwarmError, match="of the mesh"):
+        await world.cluster.call(ADMIN, "CreateNetwork", spec=to_proto(NetworkSpec(name="a", subnet="10.0.1.0/24")))
+    await world.cluster.call(ADMIN, "CreateNetwork", spec=to_proto(NetworkSpec(name="b")))
+    await world.cluster.wait(1)
+    assert [network.subnet for network in world.cluster.store.view().all(NETWORKS)] == ["10.0.2.0/24"]
+
+
+@scenario
+async def test_conversion_survives_a_new_leader_at_every_step_a_join_and_a_removal(world: Shop) -> None:
+    await start(world)
+    for step in (RebootStep.REBOOTING, RebootStep.RECOVERING):
+        await world.until(lambda step=step: step_of(world, "w1") is step)
+        await world.cluster.elect_leader()
+    await join(world, "new")
+    assert world.cluster.node("new").is_on_mesh and stored(world).mesh_status.phase is MeshPhase.SWITCHING
+
+    await world.until(lambda: world.cluster.node("w3").is_cordoned)
+    world.cluster.workers["w3"].disconnect(loses_power=True)
+    await world.cluster.wait(TURN_STUCK_S + 1)
+    assert Condition.MESH_CONVERSION_STUCK in await world.conditions()
+    world.model.data_nodes.clear()  # the admin gives up its data
+    await remove(world, "w3")
+    await finish(world)
+    assert set(world.cluster.workers["w1"].mesh.peers) == {MANAGER, "w1", "w2", "new"}
+
+
+@scenario
+async def test_a_node_that_was_down_has_no_tasks_or_endpoints_until_it_is_on_the_mesh(world: Shop) -> None:
+    late = await join(world, "late")
+    await world.create(shop.initial_spec(WEB), "agent", mode=ServiceMode(kind=ModeKind.GLOBAL))
+    late.disconnect(loses_power=False)
+    await world.until(lambda: world.cluster.node("late").state is NodeState.DOWN)
+    await convert(world)
+    assert "late" not in {backend.node_id for backend in world.cluster.backends(world.cluster.service("agent").id)}
+
+    late.mesh.problem, late.is_reachable = "the range overlaps a local network", True
+    await world.cluster.wait(5)
+    assert "late" not in world.nodes_of("agent") and not late.routes
+    assert not late.endpoints.backends(world.cluster.service(WEB).id)
+    assert await world.conditions() == {Condition.MESH_FAILED}
+
+    late.mesh.problem, late.mesh.driver = "", MeshDriver.USERSPACE
+    await world.until(lambda: "late" in world.nodes_of("agent"))
+    assert late.routes and late.endpoints.backends(world.cluster.service(WEB).id)
+    assert await world.conditions() == {Condition.MESH_IN_USERSPACE}
+
+
+@scenario
+async def test_older_nodes_and_cloned_keys_are_kept_off_the_mesh(world: Shop) -> None:
+    await convert(world)
+    old = await join(world, "old", Worker.downgrade)
+    clone = await join(world, "clone", lambda worker: setattr(worker.mesh, "key", key_of("w1")))
+    assert Capability.MESH not in world.cluster.node("old").description.capabilities
+    assert "same WireGuard key as node w1" in clone.mesh.config.refused["clone"]
+    assert set(world.cluster.workers["w2"].mesh.peers) == set(NODE_NAMES)
+    assert not old.routes and not old.endpoints.backends(world.cluster.service(WEB).id)
+
+    web = shop.initial_spec(WEB)
+    pinned = replace(web.task, placement=Placement(constraints=("node.hostname==old",)))
+    await world.create(web, "pinned", task=pinned)
+    assert all("not on the mesh" in task.pending_reason for task in world.tasks_of("pinned"))
+
+    clone.mesh.key, clone.mesh.underlay_mtu = key_of("clone"), 1400
+    await world.until(lambda: world.cluster.node("clone").is_on_mesh)
+    assert world.cluster.workers["w2"].mesh.config.mtu == 1320
+
+
+@scenario
+async def test_a_removed_node_loses_its_key_and_its_address_is_not_reused(world: Shop) -> None:
+    await convert(world)
+    address = (await join(world, "first")).mesh.data_addr
+    assert world.cluster.workers["w1"].mesh.peers["first"].address == address
+    await remove(world, "first")
+    assert not any("first" in world.cluster.workers[name].mesh.peers for name in NODE_NAMES)
+    await world.cluster.elect_leader()
+    assert (await join(world, "second")).mesh.data_addr not in (address, "second")
+
+
+@scenario
+async def test_a_swarm_restored_from_before_its_conversion_takes_its_nodes_back(world: Shop) -> None:
+    await convert(world)
+    addresses, before = [world.cluster.node(name).data_addr for name in NODE_NAMES], all_tasks(world)
+    await world.cluster.stop_leader()
+    await world.change(CLUSTERS, "c", spec=replace(stored(world).spec, mesh=None), mesh_status=MeshStatus())
+    for name in NODE_NAMES:
+        await world.change(NODES, name, mesh=None)
+    await world.cluster.elect_leader()
+    await world.cluster.wait(2)
+    assert await world.conditions() == {Condition.MESH_FAILED}
+
+    await convert(world)
+    assert [world.cluster.node(name).mesh.address for name in NODE_NAMES] == addresses and all_tasks(world) == before
