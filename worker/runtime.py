@@ -159,7 +159,7 @@ class TaskRuntime:
             self.cgroups.missing,
             containers=self._containerd.missing or no_network,
             networks=no_network,
-            encryption=no_network or encryption_unsupported_reason(),
+            encryption=no_network or ("" if node_env.is_on_mesh else encryption_unsupported_reason()),
             edge=haproxy_problem(haproxy) if (haproxy := find_haproxy(os.environ)) else NO_HAPROXY,
             generic={kind: len(one) if isinstance(one, tuple) else one for kind, one in self._resources.items()},
         )
