@@ -52,6 +52,7 @@ OPTIONS: Final = (
 # The master stays in the terminal's process group, so that it can prompt. It must survive a Ctrl-C, which commands
 # such as `run` pass on to a container.
 _IGNORING_INTERRUPTS: Final = ("/bin/sh", "-c", 'trap "" INT QUIT; exec "$@"', "sh")
+_PROXY_SETTINGS: Final = ("proxycommand", "proxyjump")
 _USAGE_STATUS: Final = 2
 _NOT_FOUND_STATUS: Final = 127
 
@@ -75,13 +76,36 @@ def ssh_arguments(host: SshHost, control_path: Path, options: Sequence[str], com
     ]
 
 
+def read_configuration(program: str, host: SshHost, environ: Mapping[str, str]) -> str:
+    """Return ssh's settings for a host, or "" if it cannot tell. The login then reports what is wrong."""
+    command = [program, "-G", *ssh_arguments(host, Path("none"), (), ("true",))]
+    try:
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, env=environ, timeout=CONFIG_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return done.stdout.decode(errors="replace")
+
+
+def direct_hostname(configuration: str) -> str:
+    """Return the name or address that ssh connects to, given the output of `ssh -G`; empty if it uses a proxy."""
+    settings = _parse_configuration(configuration)
+    has_proxy = any(settings.get(key, "none") != "none" for key in _PROXY_SETTINGS)
+    return "" if has_proxy else settings.get("hostname", "")
+
+
+def _parse_configuration(configuration: str) -> dict[str, str]:
+    return dict(line.partition(" ")[::2] for line in configuration.splitlines())
+
+
 def connect_options(configuration: str) -> tuple[str, ...]:
     """Return our connect timeout, unless the output of `ssh -G` shows a proxy or the user's own timeout.
 
     The timeout includes the wait for the host's greeting, and so the whole login at a jump host.
     """
-    settings = dict(line.partition(" ")[::2] for line in configuration.splitlines())
-    is_custom = any(settings.get(key, "none") != "none" for key in ("connecttimeout", "proxycommand", "proxyjump"))
+    settings = _parse_configuration(configuration)
+    is_custom = any(settings.get(key, "none") != "none" for key in ("connecttimeout", *_PROXY_SETTINGS))
     return () if is_custom else ("ConnectTimeout=5",)
 
 
@@ -197,24 +221,9 @@ class SshConnection:
         shutil.rmtree(self._directory, ignore_errors=True)
 
     async def _log_in(self) -> subprocess.Popen[bytes]:
-        self._connect_options = connect_options(await asyncio.to_thread(self._read_configuration))
+        configuration = await asyncio.to_thread(read_configuration, self._program, self._host, self._environ)
+        self._connect_options = connect_options(configuration)
         return self._start_master()
-
-    def _read_configuration(self) -> str:
-        """Return ssh's settings for the host, or "" if it cannot tell. The login then reports what is wrong."""
-        command = [self._program, "-G", *ssh_arguments(self._host, self._directory / "ssh", (), ("true",))]
-        try:
-            done = subprocess.run(
-                command,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                env=self._environ,
-                timeout=CONFIG_TIMEOUT_S,
-                check=False,
-            )
-        except (OSError, subprocess.TimeoutExpired):
-            return ""
-        return done.stdout.decode(errors="replace")
 
     def _start_master(self) -> subprocess.Popen[bytes]:
         options = ("ControlMaster=yes",) if self._prompts else ("ControlMaster=yes", "BatchMode=yes")

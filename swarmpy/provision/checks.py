@@ -9,8 +9,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address
-from swarmpy.errors import precondition
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.upgrade import version_key
+from swarmpy.model.validate.mesh import find_overlap, with_initial_mesh_range
 from swarmpy.provision.archive import ReleaseArchive
 from swarmpy.units import human_bytes, human_duration
 
@@ -18,7 +21,9 @@ MAX_CLOCK_ERROR_S: Final = 60.0
 MIN_STATE_BYTES: Final = 1 << 30
 REQUIRED_PACKAGES: Final = ("containerd", "runc")
 """Without the other packages, a node runs and reports the feature that it lacks."""
+MESH_PACKAGES: Final = ("nftables", "wireguard-tools", "wireguard-go")
 MAX_QUOTE_LENGTH: Final = 80
+_PRIVATE_RANGES: Final = ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")
 
 
 class HostFacts(msgspec.Struct, frozen=True):
@@ -31,6 +36,8 @@ class HostFacts(msgspec.Struct, frozen=True):
         addresses: `INTERFACE=ADDRESS` for each of its addresses; empty if it lacks `ip`.
         peer_address: what the peer that it was asked about resolves to there.
         route_address: its address on the route to that peer.
+        local_subnets: the IPv4 subnets that it is directly connected to.
+        supports_wireguard: its kernel has WireGuard, or the TUN devices that wireguard-go needs.
         probes: `open`, `closed` or `blocked` for each of that peer's ports.
         has_identity: it has joined a swarm, whether or not swarmpyd is running.
         node_state: Docker's `LocalNodeState`, or `stopped`; empty unless it `is_installed`.
@@ -53,7 +60,10 @@ class HostFacts(msgspec.Struct, frozen=True):
     addresses: str = ""
     peer_address: str = ""
     route_address: str = ""
+    local_subnets: str = ""
     listening_ports: str = ""
+    udp_ports: str = ""
+    supports_wireguard: bool = False
     probes: str = ""
     is_installed: bool = False
     has_archive: bool = False
@@ -103,6 +113,24 @@ def own_address(facts: HostFacts, name: str) -> str:
         if is_ip_address(address) and (address == wanted or (interface == name and "." in address)):
             return address
     return ""
+
+
+def is_public_ipv4(text: str) -> bool:
+    is_ipv4 = is_ip_address(text) and ":" not in text
+    return is_ipv4 and not find_overlap(text, {subnet: subnet for subnet in _PRIVATE_RANGES})
+
+
+def nat_address(facts: HostFacts, address: str, login_addresses: Sequence[str]) -> str:
+    """Return the public address that NAT translates to the node's private `address`; empty if there is none.
+
+    Many cloud servers have their public address on no interface, so only the user's login reveals it.
+
+    Args:
+        login_addresses: what the login's host name resolves to on the user's machine.
+    """
+    if ":" in address or is_public_ipv4(address):
+        return ""
+    return next((one for one in login_addresses if is_public_ipv4(one) and not own_address(facts, one)), "")
 
 
 def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str) -> Iterator[str]:
@@ -184,12 +212,50 @@ def port_problems(facts: HostFacts, own_ports: Sequence[int], peer_ports: Sequen
     for port in own_ports:
         if str(port) in facts.listening_ports.split():
             yield f"port {port}/tcp is in use, perhaps by Docker Swarm: stop the program that `ss -ltnp` shows"
-    for address, result in zip(peer_ports, facts.probes.split(), strict=False):
-        if result != "open":
-            yield (
-                f"it cannot connect to the manager at {address}: allow {address.port}/tcp in the manager's firewall, "
-                "and check that this host has a route to that address"
-            )
+    closed = [address for address, result in zip(peer_ports, facts.probes.split(), strict=False) if result != "open"]
+    if closed and facts.addresses and facts.peer_address and not facts.route_address:
+        family = "IPv6" if ":" in facts.peer_address else "IPv4"
+        yield (
+            f"it has no {family} route to the manager at {closed[0]}: give it one, or create the swarm with an "
+            "--advertise-addr that every node can reach"
+        )
+        return
+    for address in closed:
+        yield (
+            f"it cannot connect to the manager at {address}: allow {address.port}/tcp in the manager's firewall, "
+            "and check that this host has a route to that address"
+        )
+
+
+def missing_mesh_packages(facts: HostFacts) -> list[str]:
+    return [name for name in MESH_PACKAGES if name in facts.missing_packages.split()]
+
+
+def first_mesh_problems(facts: HostFacts, spec: ClusterSpec) -> Iterator[str]:
+    """Check that a host can create a swarm with the mesh in `spec`, if it has one."""
+    if spec.mesh is None:
+        return
+    yield from _wireguard_problems(facts, spec.mesh.port, "choose another port with --mesh-port")
+    try:
+        with_initial_mesh_range(spec, tuple(facts.local_subnets.split()))
+    except SwarmError as error:
+        yield error.message
+
+
+def mesh_problems(facts: HostFacts, mesh: MeshSpec) -> Iterator[str]:
+    """Check that a host can join a swarm's mesh."""
+    yield from _wireguard_problems(facts, mesh.port, "stop the program that `ss -lunp` or `wg show` names")
+    if subnet := find_overlap(mesh.address_range, {subnet: subnet for subnet in facts.local_subnets.split()}):
+        yield f"its network {subnet} overlaps the swarm's mesh range, {mesh.address_range}: move it to another subnet"
+
+
+def _wireguard_problems(facts: HostFacts, port: int, port_fix: str) -> Iterator[str]:
+    if not facts.supports_wireguard:
+        yield "its kernel has neither WireGuard nor /dev/net/tun, and the mesh needs one: use a kernel with WireGuard"
+    if (missing := missing_mesh_packages(facts)) and not facts.has_apt:
+        yield f"the mesh needs packages, which are installed only with apt: install {' and '.join(missing)} first"
+    if str(port) in facts.udp_ports.split():
+        yield f"the mesh's port, {port}/udp, is in use: {port_fix}"
 
 
 def unknown_membership(facts: HostFacts) -> str:

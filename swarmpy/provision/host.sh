@@ -13,13 +13,15 @@ unfinished=$top/.unfinished-packages
 fail() { echo "$*" >&2; exit 1; }
 has() { command -v "$1" >/dev/null; }
 swarmpy() { /usr/local/bin/swarmpy --state-dir "$state" "$@"; }
+has_wireguard_module() { [ -d /sys/module/wireguard ] || modprobe --dry-run --quiet wireguard 2>/dev/null; }
 
 # Print the packages whose programs are missing. One that came from elsewhere, such as Docker's containerd, is kept.
 missing_packages() {
     for pair in containerd:containerd runc:runc nft:nftables haproxy:haproxy rsync:rsync tini:tini \
-        update-ca-certificates:ca-certificates; do
+        update-ca-certificates:ca-certificates wg:wireguard-tools; do
         has "${pair%:*}" || printf '%s ' "${pair#*:}"
     done
+    has_wireguard_module || has wireguard-go || printf 'wireguard-go '
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then printf apparmor; fi
 }
 
@@ -32,6 +34,11 @@ free_bytes() {
 # resolve NAME: print the address of an interface or a host.
 resolve() {
     { ip -o -4 address show dev "$1" | awk '{ print $4 }'; getent ahosts "$1"; } 2>/dev/null | sed -n '1s,[/ ].*,,p'
+}
+
+# listening_ports -t|-u: print the TCP or UDP ports in use.
+listening_ports() {
+    ss -Hln "$1" 2>/dev/null | awk '{ sub(/.*:/, "", $4); printf "%s ", $4 }'
 }
 
 # source_address HOST: print this host's address on its route to HOST. No packet is sent.
@@ -69,7 +76,10 @@ facts() {
     echo "addresses=$(ip -o address 2>/dev/null | awk '{ sub(/\/.*/, "", $4); printf "%s=%s ", $2, $4 }')"
     echo "peer_address=$(resolve "$peer")"
     echo "route_address=$(source_address "$peer")"
-    echo "listening_ports=$(ss -Hltn 2>/dev/null | awk '{ sub(/.*:/, "", $4); printf "%s ", $4 }')"
+    echo "local_subnets=$(ip -4 route show scope link 2>/dev/null | awk '$1 ~ /\// { printf "%s ", $1 }')"
+    echo "listening_ports=$(listening_ports -t)"
+    echo "udp_ports=$(listening_ports -u)"
+    if has_wireguard_module || [ -c /dev/net/tun ]; then echo "supports_wireguard=true"; fi
     echo "probes=$(for port; do probe "$peer" "$port"; done | cut -d= -f2 | tr '\n' ' ')"
     if [ -e "$state/worker/identity.msgpack" ]; then echo "has_identity=true"; fi
     if [ -L "$top/current" ]; then echo "has_archive=true"; fi
@@ -162,6 +172,12 @@ install_release() (
     install_packages 9<&-
     activate "$1" "$3"
 )
+
+# complete_packages: install the missing packages on a host that already has swarmpy.
+complete_packages() {
+    mkdir -p "$top"
+    install_packages
+}
 
 # download_and_join URL NAME SHA256 MANAGER_HOST MANAGER_ADDRESS TOKEN: the whole installation, for cloud-init.
 download_and_join() {

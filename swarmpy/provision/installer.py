@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
@@ -22,6 +22,8 @@ from swarmpy.client.contexts import RemoteContext, SshHost
 from swarmpy.client.remote import ContextConnection, RemoteSockets
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.node import Node
 from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
 from swarmpy.model.upgrade import version_key
@@ -44,12 +46,25 @@ _ANY_REMOTE_ADDRESS: Final = "192.0.2.1"
 
 @dataclass(slots=True)
 class _Host:
-    """A host that was examined. `address` is the one that its node will have."""
+    """A host that was examined.
+
+    Attributes:
+        address: the address that its node will have.
+        nat_address: what it advertises instead as a manager, if it is behind NAT.
+    """
 
     login: SshHost
     facts: HostFacts
     address: str
+    nat_address: str = ""
     problems: list[str] = field(default_factory=list)
+
+
+class FirstHost(NamedTuple):
+    """The host that is to create a swarm. If it is behind NAT, `nat_address` is the address to advertise."""
+
+    is_manager: bool
+    nat_address: str
 
 
 class Installer:
@@ -89,8 +104,8 @@ class Installer:
         remote = RemoteSockets(connection, close_connection=True)
         return Client(remote.sockets, clock=self._clock, remote=remote)
 
-    async def prepare_first(self, login: SshHost, addresses: FirstAddresses) -> bool:
-        """Install and start the node that will create a swarm. Return False if it already is a manager.
+    async def prepare_first(self, login: SshHost, addresses: FirstAddresses, spec: ClusterSpec) -> FirstHost:
+        """Install and start the node that will create a swarm, unless it already is a manager.
 
         Raises:
             SwarmError: FAILED_PRECONDITION with all problems of the host.
@@ -102,13 +117,18 @@ class Installer:
             if not host.facts.node_id:
                 host.problems += checks.address_problems(host.facts, addresses, login.name)
                 host.problems += checks.port_problems(host.facts, _manager_ports(addresses.control_port), ())
+                host.problems += checks.first_mesh_problems(host.facts, spec)
+                if spec.mesh and not addresses.advertise:
+                    await self._find_nat_address(host)
             elif host.facts.node_role != enum_name(NodeRole.MANAGER):
                 host.problems.append("it is a worker of a swarm: run `swarmpy swarm leave` there first")
         (first,) = await self._require_usable(hosts)
         if not first.facts.node_id:
             data_address = checks.own_address(first.facts, addresses.data_path.host) if addresses.data_path else ""
-            await self._install(first, data_address)
-        return not first.facts.node_id
+            await self._install(first, spec.mesh, data_address)
+            if first.nat_address:
+                self._report(login, f"behind NAT; advertising {first.nat_address} (change it with --advertise-addr)")
+        return FirstHost(bool(first.facts.node_id), first.nat_address)
 
     async def add(self, cluster: Client, logins: Sequence[SshHost], role: NodeRole) -> dict[SshHost, SwarmError]:
         """Install nodes and join them to a swarm. Return the errors of the hosts that failed after their checks.
@@ -118,6 +138,7 @@ class Installer:
         """
         manager = parse_address((await cluster.cluster.join_tokens()).addr, "the manager's address")
         nodes = {node.id: node for node in await cluster.nodes.list()}
+        mesh = (await cluster.cluster.get()).cluster.spec.mesh
         manager_login = cluster.remote.manager_host if cluster.remote else None
         peer_ports = (manager, bootstrap_address(manager))
         examined = await self._examine(logins, manager.host, [one.port for one in peer_ports])
@@ -128,15 +149,18 @@ class Installer:
                 return
             own_ports = _manager_ports(CONTROL_PORT) if role is NodeRole.MANAGER else ()
             host.problems += checks.port_problems(host.facts, own_ports, peer_ports)
-            if own_ports and manager_login and host.address:
-                found = await self._shell.call(manager_login, "probe", host.address, str(CONTROL_PORT))
+            host.problems += checks.mesh_problems(host.facts, mesh) if mesh else ()
+            if mesh and role is NodeRole.MANAGER and checks.is_public_ipv4(host.facts.peer_address):
+                await self._find_nat_address(host)
+            if own_ports and manager_login and (address := host.nat_address or host.address):
+                found = await self._shell.call(manager_login, "probe", address, str(CONTROL_PORT))
                 if found.get("probe") == "blocked":
-                    host.problems.append(f"the managers cannot reach {host.address}: allow {CONTROL_PORT}/tcp to it")
+                    host.problems.append(f"the managers cannot reach {address}: allow {CONTROL_PORT}/tcp to it")
 
         for host in examined.values():
             if isinstance(host, _Host):
                 await check(host)
-        hosts = await self._require_usable(examined, _oldest_manager_version(nodes.values()))
+        hosts = await self._require_usable(examined, _oldest_manager_version(nodes.values()), has_mesh=bool(mesh))
         self._warn_of_shared_hostnames([host for host in hosts if not host.facts.node_id], nodes.values())
         # Raft takes one change of its members at a time.
         joining = asyncio.Semaphore(1 if role is NodeRole.MANAGER else MAX_PARALLEL_HOSTS)
@@ -144,7 +168,7 @@ class Installer:
         async def add_one(host: _Host) -> None:
             node_id = host.facts.node_id
             if not node_id:
-                await self._install(host)
+                await self._install(host, mesh)
             async with joining:
                 node_id = node_id or await self._join(cluster, host, role)
                 await self._wait_until_ready(cluster, node_id, role)
@@ -204,8 +228,11 @@ class Installer:
 
         return dict(zip(logins, await _for_each(logins, examine), strict=True))
 
+    async def _find_nat_address(self, host: _Host) -> None:
+        host.nat_address = checks.nat_address(host.facts, host.address, await self._shell.login_addresses(host.login))
+
     async def _require_usable(
-        self, examined: Mapping[SshHost, _Host | SwarmError], min_version: str = ""
+        self, examined: Mapping[SshHost, _Host | SwarmError], min_version: str = "", *, has_mesh: bool = False
     ) -> list[_Host]:
         """Finish the checks, and return the hosts if none has a problem."""
         hosts = [host for host in examined.values() if isinstance(host, _Host)]
@@ -213,9 +240,14 @@ class Installer:
             self._archives = await asyncio.to_thread(find_archives, self._named_archives, Path(self._scratch.name))
         for host in new:
             host.problems += checks.system_problems(host.facts, self._archives, min_version)
-        addresses = Counter(host.address for host in hosts if host.address)
+
+        def identity(host: _Host) -> tuple[str, ...]:
+            """A mesh can connect sites that use the same private addresses. The link-local ones still differ."""
+            return (host.facts.addresses, host.facts.hostname) if has_mesh else (host.address,)
+
+        identities = Counter(identity(host) for host in hosts if host.address)
         for host in hosts:
-            if addresses[host.address] > 1:
+            if identities[identity(host)] > 1:
                 host.problems.append(f"another of these hosts has its address, {host.address}: name each host once")
         lines = [
             f"{login}: {problem}"
@@ -236,7 +268,7 @@ class Installer:
                     "run `hostnamectl set-hostname NAME` and `systemctl restart swarmpyd` there",
                 )
 
-    async def _install(self, host: _Host, data_address: str = "") -> None:
+    async def _install(self, host: _Host, mesh: MeshSpec | None, data_address: str = "") -> None:
         if not host.facts.is_installed:
             archive = checks.archive_for(host.facts, self._archives)
             assert archive is not None, "the checks require one"
@@ -247,13 +279,16 @@ class Installer:
             addresses = {"--addr": host.address, "--data-addr": data_address}
             options = " ".join(f"{flag} {address}" for flag, address in addresses.items() if address)
             await self._shell.call(host.login, "install_release", archive.directory_name, archive.sha256, options)
+        elif mesh and checks.missing_mesh_packages(host.facts):
+            self._report(host.login, f"installing {', '.join(host.facts.missing_packages.split())}")
+            await self._shell.call(host.login, "complete_packages")
         await self._shell.call(host.login, "start")
 
     async def _join(self, cluster: Client, host: _Host, role: NodeRole) -> str:
         self._report(host.login, "joining")
         token, address = await cluster.cluster.create_join_token(role, ttl_s=TOKEN_TTL_S, uses=1)
         async with self.connect(host.login) as client:
-            return (await client.node.join(address, token)).node_id
+            return (await client.node.join(address, token, advertise_addr=host.nat_address)).node_id
 
     async def _wait_until_ready(self, cluster: Client, node_id: str, role: NodeRole) -> None:
         async def is_ready() -> bool:

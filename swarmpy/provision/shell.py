@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import shlex
 import shutil
+import socket
 import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
@@ -14,7 +15,14 @@ from pathlib import Path
 from typing import IO, Final
 
 from swarmpy.client.contexts import SshHost
-from swarmpy.client.ssh import EXIT_TIMEOUT_S, exit_error, make_socket_directory, ssh_arguments
+from swarmpy.client.ssh import (
+    EXIT_TIMEOUT_S,
+    direct_hostname,
+    exit_error,
+    make_socket_directory,
+    read_configuration,
+    ssh_arguments,
+)
 from swarmpy.errors import Code, SwarmError, precondition
 
 CALL_TIMEOUT_S: Final = 1200.0
@@ -89,6 +97,17 @@ class HostShell:
         startup, _, output = output.partition(f"{_STARTED}\n")
         lines = dict(line.strip().split("=", 1) for line in _printable(output).splitlines() if "=" in line)
         return lines | ({"startup_output": startup} if startup else {})
+
+    async def login_addresses(self, host: SshHost) -> list[str]:
+        """Return the addresses at which this machine's ssh reaches a host; empty if it goes through a proxy."""
+        name = direct_hostname(await asyncio.to_thread(read_configuration, self._program, host, self._environ))
+        if not name:
+            return []
+        try:
+            found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
+        except OSError as error:
+            raise SwarmError(Code.UNAVAILABLE, f"cannot resolve {name} ({error.strerror}): try again") from error
+        return [str(address[0]) for *_, address in found]
 
     async def upload(self, host: SshHost, archive: Path) -> None:
         """Copy an archive to where `install_release` expects it."""

@@ -13,11 +13,13 @@ from swarmpy.cli.batch import confirm
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.mesh import MeshPhase
 from swarmpy.model.states import NodeRole
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.contexts import RemoteContext, SshHost
+    from swarmpy.model.cluster import Cluster, ClusterSpec
     from swarmpy.provision.installer import Installer
 
 HOST_FORMAT: Final = "[USER@]HOST[:PORT]"
@@ -62,11 +64,10 @@ def add(
             session.warn("The script contains a join token, which admits one node within 24 hours.")
             return 0
 
-        async def work(client: Client) -> tuple[dict[SshHost, SwarmError], int]:
-            vxlan_port = (await client.cluster.get()).cluster.spec.data_path_port
-            return await installer.add(client, logins, role), vxlan_port
+        async def work(client: Client) -> tuple[dict[SshHost, SwarmError], Cluster]:
+            return await installer.add(client, logins, role), (await client.cluster.get()).cluster
 
-        failures, vxlan_port = session.run(work)
+        failures, cluster = session.run(work)
     if manager:
         _change_context_hosts(session, add=[login for login in logins if login not in failures])
     for login, error in failures.items():
@@ -74,7 +75,7 @@ def add(
     if failures:
         session.warn(f"Added {len(logins) - len(failures)} of {len(logins)} hosts. Run the command again to continue.")
         return 1
-    print_firewall_rules(session, vxlan_port)
+    print_firewall_rules(session, cluster.spec, is_converting=cluster.mesh_status.phase is not MeshPhase.ACTIVE)
     return 0
 
 
@@ -136,15 +137,17 @@ def context_for_first_host(session: Session, login: SshHost) -> RemoteContext:
     return context
 
 
-def print_firewall_rules(session: Session, vxlan_port: int) -> None:
-    """Print what a firewall must allow, given the swarm's data path port."""
-    vxlan_port = vxlan_port or VXLAN_PORT
-    rules = {
-        f"{CONTROL_PORT}-{CONTROL_PORT + BOOTSTRAP_OFFSET}/tcp": "from all nodes to the managers",
-        f"{vxlan_port}-{vxlan_port + 1}/udp, ESP": "between all nodes",
-        f"{TASK_PORTS[0]}-{TASK_PORTS[-1]}/tcp and udp": "between all nodes",
-        "80/tcp, 443/tcp": "from clients, along with the ports that you publish",
-    }
+def print_firewall_rules(session: Session, spec: ClusterSpec, *, is_converting: bool = False) -> None:
+    """Print what a firewall must allow. During the conversion to a mesh, that includes the ports outside it."""
+    rules = {f"{CONTROL_PORT}-{CONTROL_PORT + BOOTSTRAP_OFFSET}/tcp": "from all nodes to the managers"}
+    if spec.mesh is not None:
+        rules[f"{spec.mesh.port}/udp"] = "between all nodes; one node of each pair may be behind NAT"
+    if spec.mesh is None or is_converting:
+        vxlan_port = spec.data_path_port or VXLAN_PORT
+        peers = "between all nodes" if spec.mesh is None else "between all nodes, until they are on the mesh"
+        rules[f"{vxlan_port}-{vxlan_port + 1}/udp, ESP"] = peers
+        rules[f"{TASK_PORTS[0]}-{TASK_PORTS[-1]}/tcp and udp"] = peers
+    rules["80/tcp, 443/tcp"] = "from clients, along with the ports that you publish"
     session.echo("No firewall was changed. If there is one, it must allow:")
     for ports, peers in rules.items():
         session.echo(f"  {ports:<26}{peers}")

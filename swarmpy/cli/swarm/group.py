@@ -168,14 +168,16 @@ def _init_on_host(session: Session, flags: FlagValues, archives: Sequence[Path])
     (login,) = parse_logins([flags.text("host") or ""])
     context, store = context_for_first_host(session, login), ContextStore(session.environ)
     with open_installer(session, archives) as installer:
-        if asyncio.run(installer.prepare_first(login, parsed)):
+        host = asyncio.run(installer.prepare_first(login, parsed, spec))
+        if not host.is_manager:
+            addresses["advertise_addr"] = addresses["advertise_addr"] or host.nat_address
             initialized, first_key = _create_swarm(session, spec, addresses, lambda: installer.connect(login))
             session.echo(f"Swarm initialized: {login} ({initialized.node_id}) is now a manager.")
             if first_key:
                 show_unlock_key(session, first_key)
             store.save(context._replace(hosts=(login,)))  # it may be left from an earlier swarm on this host
             store.record_cluster_id(context.name, initialized.cluster_id)
-            print_firewall_rules(session, spec.data_path_port)
+            print_firewall_rules(session, spec)
         else:
             session.echo(f"{login} is already a manager; neither it nor its swarm's settings were changed.")
             store.save(context)

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.addresses import parse_address
+from swarmpy.addresses import Address, parse_address
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.provision import checks
 from swarmpy.provision.archive import Manifest, ReleaseArchive
 
@@ -99,3 +101,47 @@ def test_a_member_that_does_not_respond_is_not_taken_for_a_new_host():
 def test_incomplete_facts_are_an_error():
     with pytest.raises(SwarmError, match="nodes need Linux"):
         checks.parse_facts({"kernel": "Darwin"})
+
+
+@pytest.mark.parametrize(
+    ("address", "login_addresses", "nat_address"),
+    [
+        ("10.0.0.2", ["2001:db8::2", "203.0.113.2"], "203.0.113.2"),
+        ("10.0.0.2", ["10.0.0.2"], ""),
+        ("10.0.0.2", ["127.0.0.1"], ""),  # a forwarded port of a virtual machine
+        ("10.0.0.2", ["100.64.0.2"], ""),  # a VPN
+        ("10.0.0.2", ["198.51.100.2"], ""),  # its second interface
+        ("10.0.0.2", [], ""),  # a jump host
+        ("198.51.100.2", ["203.0.113.2"], ""),
+        ("fd00::2", ["203.0.113.2"], ""),
+    ],
+)
+def test_nat_address(address, login_addresses, nat_address):
+    facts = replace(DEBIAN, addresses="eth0=10.0.0.2 eth1=198.51.100.2")
+    assert checks.nat_address(facts, address, login_addresses) == nat_address
+
+
+@pytest.mark.parametrize(
+    ("changes", "first_problem", "later_problem"),
+    [
+        ({"missing_packages": "wireguard-tools", "local_subnets": "10.0.0.0/24", "udp_ports": "47880"}, "", ""),
+        ({"supports_wireguard": False}, "neither WireGuard nor", "neither WireGuard nor"),
+        ({"has_apt": False, "missing_packages": "tini wireguard-go"}, "install wireguard-go", "install wireguard-go"),
+        ({"udp_ports": "53 4788"}, "--mesh-port", "4788/udp, is in use: stop"),
+        ({"local_subnets": "10.253.4.0/24"}, "--mesh-range", "its network 10.253.4.0/24 overlaps"),
+    ],
+)
+def test_mesh_problems(changes, first_problem, later_problem):
+    facts, mesh = replace(DEBIAN, **{"supports_wireguard": True, **changes}), MeshSpec("10.253.0.0/20")
+    for found, problem in (
+        (list(checks.first_mesh_problems(facts, ClusterSpec(mesh=mesh))), first_problem),
+        (list(checks.mesh_problems(facts, mesh)), later_problem),
+    ):
+        assert [problem in text for text in found] == [True] * bool(problem), found
+    assert list(checks.first_mesh_problems(facts, ClusterSpec())) == []
+
+
+def test_a_host_without_the_managers_address_family_is_not_sent_to_the_firewall():
+    facts = replace(DEBIAN, addresses="eth0=2001:db8::2", peer_address="203.0.113.1", probes="blocked blocked")
+    (problem,) = checks.port_problems(facts, (), [Address("203.0.113.1", port) for port in (2377, 2378)])
+    assert problem.startswith("it has no IPv4 route to the manager at 203.0.113.1:2377")
