@@ -14,7 +14,7 @@ from typing import Final, Self
 from scripts.cluster.network import LoopbackBlock, Network
 from scripts.cluster.node import ROOT, STOP_TASKS, Node
 from scripts.cluster.polling import until
-from swarmpy.addresses import CONTROL_PORT
+from swarmpy.addresses import CONTROL_PORT, Address
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster import ClusterSpec, JoinTokens
@@ -132,7 +132,7 @@ class Cluster:
     @property
     def join_address(self) -> str:
         """The join address (host:port) of the first running manager."""
-        return f"{next(self._running_managers(), self.manager).address}:{CONTROL_PORT}"
+        return str(Address(next(self._running_managers(), self.manager).address, CONTROL_PORT))
 
     async def join_tokens(self) -> JoinTokens:
         return (await self.client.cluster.join_tokens()).tokens

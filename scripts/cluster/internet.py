@@ -109,7 +109,7 @@ class Internet:
         """Give a site's router another public address. Its connections break, and its hosts are not notified."""
         self._spaces.ip(_CORE, f"link delete to-{_router(site)}")
         self._moved ^= {site}
-        self._connect_to_core(_router(site), self._router_address(site), "")
+        self._connect_router(site)
 
     def close(self) -> None:
         """Delete the namespaces and their interfaces."""
@@ -143,9 +143,8 @@ class Internet:
         router = _router(site)
         if router not in self._spaces:
             self._create_router(router)
-            self._connect_to_core(router, self._router_address(site), "")
+            self._connect_router(site)
             self._spaces.ip(router, "link add lan up type bridge", f"address add {_SITE_PREFIX}.1/24 dev lan")
-            self._nft(router, _router_rules(site.nat))
         self._spaces.ip(
             router,
             f"link add to-{name} type veth peer name eth0 netns {self._spaces.path(name).name}",
@@ -154,6 +153,11 @@ class Internet:
         self._spaces.ip(
             name, f"address add {address}/24 dev eth0", "link set eth0 up", f"route add default via {_SITE_PREFIX}.1"
         )
+
+    def _connect_router(self, site: Site) -> None:
+        address = self._router_address(site)
+        self._connect_to_core(_router(site), address, "")
+        self._nft(_router(site), _router_rules(site.nat, address))
 
     def _create_router(self, name: str) -> None:
         self._spaces.create(name)
@@ -169,11 +173,21 @@ def _router(site: Site) -> str:
     return f"site{site.number}"
 
 
-def _router_rules(nat: Nat) -> str:
-    forward = f'iifname "eth0" dnat to {_SITE_PREFIX}.{_FIRST_SITE_HOST}' if nat is Nat.ONE_TO_ONE else ""
-    return f"""table ip router {{
-        chain prerouting {{ type nat hook prerouting priority dstnat; {forward}
-        }}
+def _router_rules(nat: Nat, public_address: str) -> str:
+    if nat is Nat.ONE_TO_ONE:  # stateless, so that no flow keeps a former address
+        return f"""flush ruleset
+        table ip router {{
+            chain prerouting {{
+                type filter hook prerouting priority raw
+                iifname "eth0" ip daddr set {_SITE_PREFIX}.{_FIRST_SITE_HOST}
+            }}
+            chain postrouting {{
+                type filter hook postrouting priority srcnat
+                oifname "eth0" ip saddr set {public_address}
+            }}
+        }}"""
+    return f"""flush ruleset
+    table ip router {{
         chain input {{ type filter hook input priority filter; policy drop; }}
         chain postrouting {{
             type nat hook postrouting priority srcnat

@@ -8,12 +8,14 @@ import errno
 import hashlib
 import os
 import signal
+import struct
 import subprocess
 import sys
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
@@ -313,8 +315,9 @@ class Node:
 
     def listening_ports(self) -> list[int]:
         """Return the listening TCP ports on this node's address."""
-        wanted = bytes(map(int, self.address.split(".")))[::-1].hex().upper()
-        fields = (line.split() for line in self._read_proc_net("tcp"))
+        address = ip_address(self.address)
+        wanted = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", address.packed))
+        fields = (line.split() for line in self._read_proc_net("tcp" if address.version == 4 else "tcp6"))
         return sorted(int(f[1].split(":")[1], 16) for f in fields if f[1].startswith(wanted) and f[3] == "0A")
 
     def _read_proc_net(self, name: str) -> list[str]:
