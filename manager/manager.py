@@ -83,6 +83,7 @@ from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
 from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.orchestrator.schedules import CronScheduler
+from swarmpy.manager.ping.pinger import NodePinger, measure_through_tunnel
 from swarmpy.manager.raft.api import StateMachine
 from swarmpy.manager.raft.driver import RaftThread, RaftThreadConfig
 from swarmpy.manager.raft.log.crypt import StorageCipher
@@ -196,6 +197,10 @@ class Manager:
         self._gateway = self._create_gateway_supervisor()
         self._servers = self._create_servers()
 
+    @cached_property
+    def _pinger(self) -> NodePinger:
+        return NodePinger(partial(measure_through_tunnel, self._settings.state_dir))
+
     def _create_supervisor(self) -> ControlLoopSupervisor:
         failure_handler = LoopFailureHandler(self._raft, self._clock)
         return ControlLoopSupervisor(
@@ -209,7 +214,7 @@ class Manager:
         store, clock, failures = self._store, self._clock, self._loop_failures
         sources = (self._stats.disk_ratios, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
         return (
-            AlertLoop(store, clock, self._random_bytes, *sources, failures),
+            AlertLoop(store, clock, self._random_bytes, *sources, failures, self._stats.peer_faults),
             AlertDelivery(store, clock, HttpWebhookSender(os.environ), self._raft.read_barrier, failures),
         )
 
@@ -436,6 +441,7 @@ class Manager:
             tunnels=self._tunnels,
             events=self._events,
             stats=self._stats,
+            pinger=self._pinger,
             alerts=self._alerts,
             alert_delivery=self._alert_delivery,
             autoscaler=self._autoscaler,

@@ -26,6 +26,7 @@ from swarmpy.api.v1 import (
     node_pb2,
     node_pb2_grpc,
     payloads_pb2_grpc,
+    ping_pb2_grpc,
     restores_pb2_grpc,
     service_images_pb2_grpc,
     sso_pb2_grpc,
@@ -57,6 +58,7 @@ from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder, check_storable
 from swarmpy.manager.api.log_search import LogsServicer
 from swarmpy.manager.api.payloads import PayloadsServicer, SecretAndConfigDataProvider
+from swarmpy.manager.api.ping import PingServicer
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.restores import RestoresServicer
 from swarmpy.manager.api.routes_servicer import RoutesServicer
@@ -88,6 +90,7 @@ from swarmpy.manager.maintenance.node_calls import open_node_client
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.group import demoted_members, removal_blocker
 from swarmpy.manager.membership.servicer import MembershipServicer
+from swarmpy.manager.ping.pinger import NodePinger
 from swarmpy.manager.raft.driver import RaftThread
 from swarmpy.manager.raft.transport.servicer import RaftServicer
 from swarmpy.manager.scheduler.loop import Scheduler
@@ -140,6 +143,7 @@ class GrpcServers:
     tunnels: TunnelRegistry
     events: EventHistory
     stats: ClusterStats
+    pinger: NodePinger
     alerts: AlertLoop
     alert_delivery: AlertDelivery
     autoscaler: Autoscaler
@@ -253,6 +257,7 @@ class GrpcServers:
         logs = LogsServicer(self.api_store, self.broker, self.broker.requests, self.clock, self.random_bytes)
         logs_pb2_grpc.add_LogsServicer_to_server(logs, server)
         stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self.stats, self.api_store), server)
+        ping_pb2_grpc.add_PingServicer_to_server(PingServicer(self.pinger, self.api_store), server)
         sender, last_outcome = HttpWebhookSender(os.environ), self.alert_delivery.last_outcome
         alerts = AlertsServicer(self.api_store, self.clock, self.random_bytes, sender, last_outcome)
         alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import grpc.aio
 import structlog
 
-from swarmpy.api.v1 import backups_pb2_grpc, node_pb2_grpc, task_access_pb2_grpc, upgrades_pb2_grpc
+from swarmpy.api.v1 import backups_pb2_grpc, node_pb2_grpc, ping_pb2_grpc, task_access_pb2_grpc, upgrades_pb2_grpc
 from swarmpy.bootstrap.process import raise_open_files_limit
 from swarmpy.clock import Clock
 from swarmpy.daemon import access
@@ -38,6 +38,7 @@ from swarmpy.worker.membership.member import ClusterComponents
 from swarmpy.worker.membership.membership import Membership
 from swarmpy.worker.membership.restart_notice import announce_restart
 from swarmpy.worker.network.mesh.controller import MeshController
+from swarmpy.worker.network.peers.ping import NodePingServicer
 from swarmpy.worker.runtime import TaskRuntime, node_key
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from swarmpy.worker.upgrade.servicer import NodeReleasesServicer
@@ -203,6 +204,7 @@ class Worker:
         upgrades_pb2_grpc.add_NodeReleasesServicer_to_server(releases, server)
         backups = NodeBackupsServicer(self._node_env, self._runtime.api, self._clock)
         backups_pb2_grpc.add_NodeBackupsServicer_to_server(backups, server)
+        ping_pb2_grpc.add_NodePingServicer_to_server(NodePingServicer(self._clock), server)
         node_pb2_grpc.add_MachineServicer_to_server(self._runtime.rebooter, server)
         if read_node_file(self._node_env.state_dir).cluster_reads:
             from swarmpy.worker.session.cluster_reads import ClusterReadProxy

@@ -18,6 +18,7 @@ from swarmpy.manager.alerts.outages import (
     services_on,
     with_services,
 )
+from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
@@ -94,6 +95,7 @@ def find_issues(
     route_problems: Mapping[str, Sequence[str]] | None = None,
     silent_nodes: Mapping[str, float] | None = None,
     loop_failures: LoopFailures | None = None,
+    peer_faults: Mapping[str, FaultReport] | None = None,
 ) -> DetectedIssues:
     """Return the cluster's issues, in one pass over its nodes, services and tasks.
 
@@ -103,6 +105,7 @@ def find_issues(
         route_problems: the problems of each node that has reported on its routes, by node id.
         silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
         loop_failures: the state of this manager's auxiliary loops.
+        peer_faults: the broken paths that each node has reported, by node id.
     """
     loops = loop_failures or {}
     findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
@@ -111,6 +114,9 @@ def find_issues(
         _record(findings, "node", node, _check_node(view, node, disk_usage.get(node.id), now))
         if silent_nodes and node.id in silent_nodes and node.id not in down:
             _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
+    broken_pairs, undecided_pairs = pair_issues(view, peer_faults or {}, now)
+    findings.issues += broken_pairs
+    findings.undecided |= undecided_pairs
     _record_paused_upgrade(findings, view, view.get(UPGRADES, UPGRADE_ID))
     settings = edge_settings(view)
     has_edge = any(node.id not in down and serves_routes(node, settings) for node in view.all(NODES))

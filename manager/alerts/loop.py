@@ -13,6 +13,7 @@ from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
+from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.alerts.policy import IssueTimers, issues_to_start
 from swarmpy.manager.alerts.routing import apply_mutes, issues_for
 from swarmpy.manager.store.store import Store
@@ -32,7 +33,7 @@ class AlertLoop:
     """The control loop that starts and ends alerts. It is idle without receivers and mutes, and can be run again.
 
     Args:
-        disk_usage, route_problems, silent_nodes, loop_failures: see `find_issues`.
+        disk_usage, route_problems, silent_nodes, loop_failures, peer_faults: see `find_issues`.
     """
 
     def __init__(
@@ -44,10 +45,11 @@ class AlertLoop:
         route_problems: Callable[[], Mapping[str, Sequence[str]]],
         silent_nodes: Callable[[], Mapping[str, float]],
         loop_failures: LoopFailures,
+        peer_faults: Callable[[], Mapping[str, FaultReport]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._disk_usage, self._route_problems, self._silent_nodes = disk_usage, route_problems, silent_nodes
-        self._loop_failures = loop_failures
+        self._loop_failures, self._peer_faults = loop_failures, peer_faults
 
     def list_issues(self) -> list[ClusterIssue]:
         """Return the current issues. If finding them is what makes this loop fail, return those of failing loops."""
@@ -76,7 +78,7 @@ class AlertLoop:
 
     def _find_issues(self) -> DetectedIssues:
         view, now = self._store.view(), self._clock.now()
-        sources = (self._route_problems(), self._silent_nodes(), self._loop_failures)
+        sources = (self._route_problems(), self._silent_nodes(), self._loop_failures, self._peer_faults())
         return self._with_mutes(find_issues(view, self._disk_usage(), now, *sources))
 
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 _CLIENT_MODULES: Final = (
     "swarmpy.api.v1.node_pb2_grpc",
+    "swarmpy.api.v1.ping_pb2_grpc",
     "swarmpy.api.v1.transfers_pb2_grpc",
     "swarmpy.api.v1.volumes_pb2_grpc",
     "swarmpy.client.client",

@@ -11,6 +11,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.stats.history import UsageHistory
 from swarmpy.manager.stats.samples import NodeStatsSample, NodeStatsTable, ServiceUsageAggregator
 from swarmpy.manager.store.store import Store
@@ -100,6 +101,15 @@ class ClusterStats:
     def disk_ratios(self) -> dict[str, float]:
         """Return the used fraction of each node's disk, by node id, leaving out those for which it is unknown."""
         return self._table.disk_ratios(self._store.view(), self._clock.monotonic())
+
+    def peer_faults(self) -> dict[str, FaultReport]:
+        """Return the broken paths that each node has reported, by node id, leaving out those that do not know."""
+        now_s = self._clock.monotonic()
+        return {
+            node_id: FaultReport(sample.report.peer_faults, now_s - sample.received_s)
+            for node_id, sample in self.samples().items()
+            if sample.report.peer_faults is not None
+        }
 
     async def services(self, chosen: Sequence[Service] = ()) -> list[ServiceStats]:
         """Return the latest usage of the `chosen` services, or of all, in order of name."""

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from swarmpy.model.mesh import MeshSpec
     from swarmpy.model.network import NetworkSpec
     from swarmpy.model.node import NodeSpec
+    from swarmpy.model.ping import PingResult, PingStatus
     from swarmpy.model.release import ReleasePolicy, UpdateHook
     from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
     from swarmpy.model.route_status import RouteListing
@@ -124,6 +125,8 @@ __all__ = [
     "NodeInfo",
     "NodeSpec",
     "ObjectKind",
+    "PingResult",
+    "PingStatus",
     "Placement",
     "PortSpec",
     "Progress",
@@ -186,6 +189,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.backup_target": "TargetCredentials",
     "swarmpy.model.config": "ConfigSpec",
     "swarmpy.model.issues": "ClusterIssue",
+    "swarmpy.model.ping": "PingResult PingStatus",
     "swarmpy.model.mesh": "MeshSpec",
     "swarmpy.model.network": "NetworkSpec",
     "swarmpy.model.node": "NodeSpec",

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from swarmpy.client.networks import Networks
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.nodes import Nodes
+    from swarmpy.client.ping import Ping
     from swarmpy.client.progress import Progress
     from swarmpy.client.remote import RemoteSockets
     from swarmpy.client.results import Changes, NodeInfo, ObjectKind
@@ -425,6 +426,14 @@ class Client:
         from swarmpy.client.stats import Stats
 
         return Stats(self._transport.control(stats_pb2, "Stats"), self._call)
+
+    @cached_property
+    def ping(self) -> Ping:
+        """Tests of the network between the cluster's nodes."""
+        from swarmpy.api.v1 import ping_pb2
+        from swarmpy.client.ping import Ping
+
+        return Ping(self._transport.control(ping_pb2, "Ping"), self._call)
 
     @cached_property
     def node(self) -> LocalNode:

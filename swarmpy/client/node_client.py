@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cached_property, partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from swarmpy.client.call import Caller
 from swarmpy.client.transport import Transport
-from swarmpy.errors import invalid
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.model.ping import PathMeasurement
 from swarmpy.rpc.status import NODE_KEY
 
 if TYPE_CHECKING:
@@ -112,6 +116,27 @@ class NodeClient:
         request = node_pb2.RebootRequest(boot_id=boot_id)
         response: node_pb2.RebootResponse = await self._call(self._stub(node_pb2, "Machine").Reboot, request)
         return response.refusal
+
+    async def measure_paths(
+        self, source: str, targets: Sequence[tuple[str, bool]], *, timeout_s: float | None = None
+    ) -> list[PathMeasurement]:
+        """Have the node probe each address from `source`, and test its MTU if the flag is set.
+
+        This call is for managers, and is not a stable API. Use `Ping.nodes`.
+        """
+        from swarmpy.api.v1 import ping_pb2
+
+        request = ping_pb2.MeasurePathsRequest(source=source)
+        for address, test_mtu in targets:
+            request.targets.add(address=address, test_mtu=test_mtu)
+        response = await self._call(self._stub(ping_pb2, "NodePing").MeasurePaths, request, timeout_s)
+        try:
+            paths = msgspec.msgpack.decode(response.paths, type=list[PathMeasurement])
+        except msgspec.DecodeError as error:
+            raise SwarmError(Code.CORRUPT, f"cannot decode the node's measurements: {error}") from error
+        if len(paths) != len(targets):
+            raise SwarmError(Code.CORRUPT, f"the node has measured {len(paths)} paths instead of {len(targets)}")
+        return paths
 
     def _stub(self, messages: ModuleType, service: str) -> Any:
         return _StubWithMetadata(self._transport.control(messages, service), self._metadata)

@@ -38,6 +38,8 @@ class Condition(enum.StrEnum):
     ROUTES_FAILING = "routes_failing"
     USER_PORT_FAILED = "user_port_failed"
     FIREWALL_BLOCKS_TASK_TRAFFIC = "firewall_blocks_task_traffic"
+    PEERS_UNREACHABLE = "peers_unreachable"
+    MTU_BLACK_HOLE = "mtu_black_hole"
     CONTROL_LOOP_FAILED = "control_loop_failed"
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
     UPGRADE_PAUSED = "upgrade_paused"

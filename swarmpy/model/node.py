@@ -44,6 +44,7 @@ class Capability(enum.StrEnum):
     UPGRADE: the node runs from a release archive, so managers can upgrade it. It may still decline.
     REBOOT: managers may reboot the node.
     SWARM_IMAGES: fetching images from other nodes. Earlier releases would look for a registry.
+    PING: testing the paths to other nodes, and acknowledging their MTU tests.
     MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
@@ -69,6 +70,7 @@ class Capability(enum.StrEnum):
     REBOOT = "reboot"
     SWARM_IMAGES = "swarm-images"
     MESH = "mesh"
+    PING = "ping"
 
 
 class Platform(Model, frozen=True):

@@ -9,6 +9,7 @@ from typing import Annotated, Final
 import msgspec
 
 from swarmpy.model.base import Model
+from swarmpy.model.ping import MAX_PEER_FAULTS, PeerFault
 
 MIN_PERIOD_S: Final = 5.0
 MAX_PERIOD_S: Final = 60.0
@@ -79,6 +80,7 @@ class StatsReport(Model, frozen=True):
         traffic: the traffic through this node's load balancer, to tasks on any node; None if it is unknown.
         traffic_s: the time during which `traffic` was counted.
         routes: the responses by route; None if the node serves no routes, or they are unknown.
+        peer_faults: the broken paths to other nodes; None if they are unknown.
     """
 
     period_s: Annotated[float, msgspec.Meta(ge=MIN_PERIOD_S, le=MAX_PERIOD_S)] = MIN_PERIOD_S
@@ -90,6 +92,7 @@ class StatsReport(Model, frozen=True):
     traffic: Annotated[tuple[Traffic, ...], msgspec.Meta(max_length=MAX_ROWS)] | None = None
     traffic_s: Annotated[float, msgspec.Meta(ge=0.001, le=1e9)] = MIN_PERIOD_S
     routes: RouteSample | None = None
+    peer_faults: Annotated[tuple[PeerFault, ...], msgspec.Meta(max_length=MAX_PEER_FAULTS)] | None = None
 
 
 def round_period_s(period_s: float) -> float:

@@ -186,6 +186,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Stats": {
         "ListServiceStats ListNodeStats ListTaskStats GetStatsHistory": Policy(Runs.LEADER, Role.VIEWER, "view stats"),
     },
+    "Ping": {"PingNodes": Policy(Runs.READ, Role.OPERATOR, "test the network between nodes")},
     "Logs": {
         "SearchLogs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),
         "PurgeLogs": Policy(Runs.LEADER, Role.ADMIN, "purge logs", audit=Audit.CALL),
@@ -234,6 +235,9 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "NodeReleases": {
         "CheckUpload UploadArchive DiscardArchive": _UPGRADE_NODE,
         "StageRelease SwitchRelease PruneReleases": replace(_UPGRADE_NODE, user_port=False),  # the leader calls these
+    },
+    "NodePing": {  # a manager calls it
+        "MeasurePaths": replace(_on_node(Role.ADMIN, "have a node send probes", Audit.CHANGES), user_port=False),
     },
     "Machine": {"Reboot": replace(_on_node(Role.ADMIN, "reboot nodes"), user_port=False)},  # the leader calls it
     "LocalNode": {

@@ -83,7 +83,7 @@ CLUSTER_CALLS = {
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
     "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages",
-    OPERATOR: "Unmute",
+    OPERATOR: "Unmute PingNodes",
     DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""

@@ -45,7 +45,7 @@ def test_only_the_lost_one_of_300_peers_on_lossy_links_is_dropped() -> None:
     outcome = simulate(Links(loss=0.02, is_cut=lambda peer, now_s: peer == "p7" and now_s > 50), 60, peers=300)
     [(at_s, peer)] = outcome.drops
     assert peer == "p7"
-    assert at_s < 50.75
+    assert at_s < 51.05
     assert outcome.probes / 60 < 1.1 * MAX_PROBES_PER_S
 
 

@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from ipaddress import ip_address
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
@@ -35,6 +36,8 @@ from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.certificate_process import CertificateRequestSubprocess
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.renewal import NodeCertificateRenewer
+from swarmpy.worker.network.peers.echo import EchoResponder, measure_mtu
+from swarmpy.worker.network.peers.faults import PeerFaultFinder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.probes import PeerProber
 from swarmpy.worker.runtime import TaskRuntime
@@ -116,6 +119,7 @@ class ClusterComponents:
         self.runner = runtime.runner
         publishing = None if runtime.networks is None else runtime.networks.publishing
         self.peers = PeerMonitor(identity.node_id, node_env.data_addr, PeerProber, clock, self._on_unreachable_nodes)
+        self._peer_faults = PeerFaultFinder(self.peers, partial(measure_mtu, clock=clock), clock)
         # The peers of a node on a loopback address share its kernel, and cannot become unreachable.
         monitors = () if ip_address(node_env.data_addr).is_loopback else (self.peers,)
         self.endpoints = EndpointUpdateForwarder(
@@ -173,7 +177,9 @@ class ClusterComponents:
                 removed=self._removed.set,
             ),
             dial_blocking=self._dial_blocking,
-            sampler=StatsSampler(reader.read, self.edge.take_traffic, self._clock, self.edge.take_route_sample),
+            sampler=StatsSampler(
+                reader.read, self.edge.take_traffic, self._clock, self.edge.take_route_sample, self._peer_faults.faults
+            ),
             take_version_counts=self.edge.take_version_counts,
         )
 
@@ -190,6 +196,7 @@ class ClusterComponents:
                 group.create_task(self.endpoints.run())
                 group.create_task(self.edge.run())
                 group.create_task(self.peers.run())
+                group.create_task(self._peer_faults.run(EchoResponder()))
                 if not self.identity.is_locked:  # unlocking replaces this instance with a new one
                     group.create_task(self.session.run(self))
                     group.create_task(self._tunnels.run())

@@ -13,6 +13,7 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.node.drain import drain
 from swarmpy.cli.node.hosts import add, uninstall
+from swarmpy.cli.node.ping import ping
 from swarmpy.cli.node.pretty import format_node
 from swarmpy.cli.node.reboot import reboot
 from swarmpy.cli.node.stats import stats
@@ -53,7 +54,7 @@ def node() -> None:
     """Manage swarm nodes."""
 
 
-for _command in (add, drain, reboot, stats, uninstall):
+for _command in (add, drain, ping, reboot, stats, uninstall):
     node.add_command(_command)
 
 

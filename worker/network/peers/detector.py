@@ -25,8 +25,8 @@ from typing import Final
 STEP_S: Final = 0.025
 """How often answers are collected while some are outstanding. This is also the resolution of round-trip times."""
 ROUND_S: Final = 0.3
-MAX_PROBES_PER_S: Final = 1000
-"""With more peers than this allows, rounds take longer."""
+MAX_PROBES_PER_S: Final = 500
+"""This bounds the CPU time. With more than 150 peers, rounds take longer."""
 RETRIES: Final = 12
 """With 10 % loss in each direction, a probe and all its retries are lost once in two billion times."""
 SILENT_INTERVAL_S: Final = 0.85

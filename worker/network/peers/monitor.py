@@ -62,7 +62,7 @@ class PeerMonitor:
             on_change: called with the IDs of all unreachable nodes whenever they change.
         """
         self._node_id = node_id
-        self._source = source
+        self.source = source
         self._make_prober = make_prober
         self._clock = clock
         self._on_change = on_change
@@ -89,6 +89,12 @@ class PeerMonitor:
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
         """Do nothing: the forwarder passes this monitor's own result on to all its tables."""
 
+    @property
+    def own_addresses(self) -> set[str]:
+        """This node's data address, and its mesh address, which differs until the node has been converted."""
+        row = self.nodes.get(self._node_id)
+        return {self.source, row.mesh.address} if row is not None and row.mesh is not None else {self.source}
+
     def silent_for_s(self) -> Mapping[str, float]:
         """Return for how long each peer that does not answer has been silent, by node ID."""
         now_s = self._clock.monotonic()
@@ -96,7 +102,7 @@ class PeerMonitor:
 
     async def run(self) -> None:
         """Probe until cancelled. No timer runs while there is no peer."""
-        with contextlib.closing(self._make_prober(self._source)) as prober:
+        with contextlib.closing(self._make_prober(self.source)) as prober:
             while True:
                 if not self.addresses:
                     await self._nodes_changed.wait()
@@ -111,7 +117,7 @@ class PeerMonitor:
             row.node_id: row.address
             for row in self.nodes.values()
             if row.node_id != self._node_id
-            and (self.addresses.get(row.node_id) == row.address or can_probe(self._source, row.address))
+            and (self.addresses.get(row.node_id) == row.address or can_probe(self.source, row.address))
         }
         for node_id, _ in self.addresses.items() - wanted.items():
             self._detector.remove(node_id)
@@ -137,7 +143,7 @@ class PeerMonitor:
                 failure = error
                 self._detector.abandon_probes(node_id)
         if failure is not None and not self._cannot_probe:
-            _log.warning("peer_probes_failed", source=self._source, error=str(failure))
+            _log.warning("peer_probes_failed", source=self.source, error=str(failure))
         if probes:
             self._cannot_probe = failure is not None
 

@@ -13,6 +13,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.model.ping import PeerFault
 from swarmpy.model.states import Runtime
 from swarmpy.model.stats_report import (
     MAX_PERIOD_S,
@@ -132,6 +133,7 @@ class StatsSampler:
         read: returns the current counters.
         take_traffic: returns the load balancer's counts since the previous call, or None if they are unavailable.
         take_routes: the same for the responses by route.
+        peer_faults: returns the broken paths to other nodes, or None if they are unknown.
     """
 
     def __init__(
@@ -140,10 +142,12 @@ class StatsSampler:
         take_traffic: Callable[[], Awaitable[Sequence[Traffic] | None]],
         clock: Clock,
         take_routes: Callable[[], Awaitable[RouteSample | None]] = _no_routes,
+        peer_faults: Callable[[], tuple[PeerFault, ...] | None] = lambda: None,
     ) -> None:
         self._read = read
         self._take_traffic = take_traffic
         self._take_routes = take_routes
+        self._peer_faults = peer_faults
         self._clock = clock
 
     async def run(self, requested_period_s: Callable[[], float], send: Callable[[bytes], Awaitable[None]]) -> None:
@@ -171,5 +175,5 @@ class StatsSampler:
                 elapsed_s = self._clock.monotonic() - traffic_since_s
                 traffic_since_s += elapsed_s
                 report = msgspec.structs.replace(report, traffic=limit_traffic(traffic), traffic_s=elapsed_s)
-            report = msgspec.structs.replace(report, routes=await self._take_routes())
+            report = msgspec.structs.replace(report, routes=await self._take_routes(), peer_faults=self._peer_faults())
             await send(msgspec.msgpack.encode(report))

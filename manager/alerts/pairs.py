@@ -1,0 +1,142 @@
+"""The issues of nodes that cannot reach each other, from the faults that they report. Pure.
+
+Broken pairs that share a node are one issue, which belongs to the node that is in most of them. A node that is cut off
+from all others is therefore one issue, and so is a partition between two sites.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from swarmpy.manager.policy.pair_advice import NodePair, explain_black_hole, explain_unreachable
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.ping import PathMtu, PeerFault
+from swarmpy.model.states import NodeState
+
+BROKEN_AFTER_S: Final = 30.0
+"""How long a fault must last while both nodes are up. By then, the managers have marked a lost node as down."""
+_MAX_NAMES: Final = 3
+
+
+class FaultReport(NamedTuple):
+    """A node's latest report, and how long ago it arrived."""
+
+    faults: Sequence[PeerFault]
+    age_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class _BrokenPath:
+    """One direction of a pair. It is certain once it has been broken for long enough."""
+
+    pair: NodePair
+    mtu: PathMtu | None
+    since: float
+    is_certain: bool
+
+    @property
+    def node_ids(self) -> tuple[str, str]:
+        return self.pair.source.id, self.pair.target.id
+
+
+def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float) -> tuple[list[ClusterIssue], set[str]]:
+    """Return the issues, and the keys of those that are undecided.
+
+    Args:
+        reports: by node ID. A new leader has none yet, and a new worker sends none at first.
+    """
+    spec, nodes = cluster_spec(view), {node.id: node for node in view.all(NODES)}
+    present = {node.id: node for node in nodes.values() if _is_present(node)}
+    paths = list(_broken_paths(present, reports, spec, now))
+    # Any node's report may be the one that keeps another node's issue open.
+    is_complete = all(one.id in reports for one in present.values() if Capability.PING in one.description.capabilities)
+    issues, undecided = [], set()
+    for condition in (Condition.PEERS_UNREACHABLE, Condition.MTU_BLACK_HOLE):
+        undecided |= {issue_key(condition, one) for one in nodes if not is_complete or one not in present}
+        is_about_mtu = condition is Condition.MTU_BLACK_HOLE
+        for group in _connected([path for path in paths if (path.mtu is not None) == is_about_mtu]):
+            node = nodes[_most_affected(group)]
+            if certain := [path for path in group if path.is_certain]:
+                issues.append(_issue(condition, node, certain, spec))
+            else:
+                undecided.add(issue_key(condition, node.id))
+    return issues, undecided - {issue.key for issue in issues}
+
+
+def _is_present(node: Node) -> bool:
+    return node.state is not NodeState.DOWN and not node.is_away_for_reboot and not node.is_off_mesh
+
+
+def _broken_paths(
+    present: Mapping[str, Node], reports: Mapping[str, FaultReport], spec: ClusterSpec, now: float
+) -> Iterator[_BrokenPath]:
+    for node_id, report in reports.items():
+        for fault in report.faults:
+            source, target = present.get(node_id), present.get(fault.node_id)
+            if source is None or target is None or source is target:
+                continue
+            reported_at = now - report.age_s
+            # A node's row changes when it joins, comes back or restarts; a fault counts only from then on.
+            while_up_s = min(fault.duration_s, reported_at - max(source.updated_at, target.updated_at))
+            is_certain = while_up_s >= BROKEN_AFTER_S and not (source.is_restarting or target.is_restarting)
+            pair = NodePair.between_data_addresses(source, target, spec)
+            yield _BrokenPath(pair, fault.mtu, reported_at - fault.duration_s, is_certain)
+
+
+def _connected(paths: Sequence[_BrokenPath]) -> Iterator[list[_BrokenPath]]:
+    """Yield the groups of paths that are connected through shared nodes."""
+    by_node: dict[str, list[_BrokenPath]] = {}
+    for path in paths:
+        for node_id in path.node_ids:
+            by_node.setdefault(node_id, []).append(path)
+    while by_node:
+        group, pending = [], [next(iter(by_node))]
+        while pending:
+            node_id = pending.pop()
+            for path in by_node.pop(node_id, ()):
+                pending += path.node_ids
+                if path.pair.source.id == node_id:
+                    group.append(path)
+        yield group
+
+
+def _most_affected(group: Sequence[_BrokenPath]) -> str:
+    """Return the node that is in most paths. Of two, prefer the one that does not answer, whose port may be closed."""
+    counts = Counter(node_id for path in group for node_id in path.node_ids)
+    as_target = Counter(path.pair.target.id for path in group)
+    return max(counts, key=lambda node_id: (counts[node_id], as_target[node_id], node_id))
+
+
+def _issue(condition: Condition, node: Node, paths: Sequence[_BrokenPath], spec: ClusterSpec) -> ClusterIssue:
+    name = node.name or node.id
+    own = [path for path in paths if node.id in path.node_ids] or paths
+    example = min(own, key=lambda path: (path.pair.target is not node, path.pair.names))
+    peers = sorted({other for path in own for other in path.pair.names} - {name}) or [name]
+    listed = ", ".join(peers[:_MAX_NAMES]) + (f" and {len(peers) - _MAX_NAMES} more" if peers[_MAX_NAMES:] else "")
+    if example.mtu is None:
+        severity, summary = Severity.CRITICAL, f"node {name} is cut off from {listed}"
+        cause, fix = explain_unreachable(example.pair, spec)
+    else:
+        severity, summary = Severity.WARNING, f"node {name} cannot exchange full-size packets with {listed}"
+        cause, fix = explain_black_hole(example.pair, example.mtu)
+    if len(own) < len(paths):
+        cause += "; pairs of other nodes are broken too"
+    return ClusterIssue(
+        key=issue_key(condition, node.id),
+        severity=severity.value,
+        kind="node",
+        object_id=node.id,
+        name=node.name,
+        summary=summary,
+        cause=cause,
+        fix=f"{fix}; then check with `swarmpy node ping`",
+        since=min(path.since for path in own),
+        condition=condition.value,
+    )

@@ -1,0 +1,70 @@
+"""Which nodes can take part in a ping, and what their measurements mean. Pure."""
+
+from __future__ import annotations
+
+from swarmpy.manager.policy.pair_advice import NodePair, explain_black_hole, explain_blocked_udp, explain_unreachable
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.ping import PathMeasurement, PingResult, PingStatus
+from swarmpy.model.states import NodeState
+
+
+def tested_address(node: Node, *, on_mesh: bool) -> str:
+    """Return the address at which a node is tested; empty if it is down or has none."""
+    if node.state is NodeState.DOWN:
+        return ""
+    if on_mesh:
+        return node.mesh.address if node.mesh is not None and node.mesh.public_key else ""
+    return node.data_addr
+
+
+def can_measure(node: Node) -> bool:
+    """Return whether the node's worker runs, and both sends and acknowledges test datagrams."""
+    return node.state is NodeState.READY and Capability.PING in node.description.capabilities
+
+
+def untested_node(node: Node, *, on_mesh: bool) -> PingResult | None:
+    """Return the result of a node that cannot test its pairs, or None if it can."""
+    name = node.name or node.id
+    if node.state is NodeState.DOWN:
+        cause, fix = f"{name} is down, so its pairs were not tested", "see `swarmpy alert issues`"
+        return PingResult(node.id, name, PingStatus.NODE_DOWN.value, cause=cause, fix=fix)
+    if not tested_address(node, on_mesh=on_mesh):
+        return failed_node(node, "it has no mesh address", "see `swarmpy alert issues`")
+    if node.is_restarting:
+        return failed_node(node, "its swarmpyd is restarting")
+    if not can_measure(node):
+        cause = f"{name} runs an older release, so only the paths to it were tested, without their MTU"
+        return PingResult(node.id, name, PingStatus.OLDER_RELEASE.value, cause=cause, fix=f"upgrade {name}")
+    return None
+
+
+def failed_node(node: Node, reason: str, fix: str = "try again") -> PingResult:
+    name = node.name or node.id
+    return PingResult(node.id, name, PingStatus.NOT_TESTED.value, cause=f"{name} tested no pair: {reason}", fix=fix)
+
+
+def judge(pair: NodePair, address: str, path: PathMeasurement, spec: ClusterSpec) -> PingResult:
+    """Return the result of one direction of a pair. Loss alone is no failure."""
+    status, (cause, fix) = PingStatus.OK, ("", "")
+    if not path.received:
+        status, (cause, fix) = PingStatus.UNREACHABLE, explain_unreachable(pair, spec)
+    elif path.mtu is not None and path.mtu.is_black_hole:
+        status, (cause, fix) = PingStatus.MTU_BLACK_HOLE, explain_black_hole(pair, path.mtu)
+    elif path.mtu is None and can_measure(pair.target):
+        status, (cause, fix) = PingStatus.UDP_BLOCKED, explain_blocked_udp(pair)
+    source, target = pair.names
+    return PingResult(
+        source_id=pair.source.id,
+        source=source,
+        status=status.value,
+        target_id=pair.target.id,
+        target=target,
+        address=address,
+        sent=path.sent,
+        received=path.received,
+        round_trip_s=path.round_trip_s,
+        mtu=None if path.mtu is None else path.mtu.largest,
+        cause=cause,
+        fix=fix,
+    )

@@ -1,0 +1,87 @@
+"""The cause and the fix of a broken pair of nodes, for both `node ping` and the issues. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from swarmpy.addresses import ECHO_PORT, PROBE_PORTS, TASK_PORTS, VXLAN_PORT
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.node import Node
+from swarmpy.model.ping import PathMtu
+
+_TASK_PORTS: Final = f"{TASK_PORTS[0]}-{TASK_PORTS[-1]}"
+_MIN_WIREGUARD_OVERHEAD_BYTES: Final = 60  # over IPv4
+
+
+@dataclass(frozen=True, slots=True)
+class NodePair:
+    """The path from one node to another. `mesh` is set if it leads through the mesh."""
+
+    source: Node
+    target: Node
+    mesh: MeshSpec | None
+
+    @classmethod
+    def between_data_addresses(cls, source: Node, target: Node, spec: ClusterSpec) -> NodePair:
+        return cls(source, target, spec.mesh if target.is_on_mesh else None)
+
+    @property
+    def names(self) -> tuple[str, str]:
+        return self.source.name or self.source.id, self.target.name or self.target.id
+
+
+def explain_unreachable(pair: NodePair, spec: ClusterSpec) -> tuple[str, str]:
+    """Return the cause and the fix for a target that answers no probe."""
+    source, target = pair.names
+    if pair.mesh is None:
+        return (
+            f"{source} gets no answer from {target} at {pair.target.data_addr}, port {PROBE_PORTS[0]}/tcp",
+            f"open ports {_TASK_PORTS} (tcp and udp) and {spec.data_path_port or VXLAN_PORT}/udp between {source} and "
+            f"{target}, and check the route between their data addresses",
+        )
+    port = f"{pair.mesh.port}/udp"
+    if _is_behind_nat(pair.source) and _is_behind_nat(pair.target):
+        return (
+            f"{source} gets no answer from {target} through the mesh, and both are behind NAT",
+            f"open and forward port {port} to {source} at {pair.source.observed_addr}, or to {target} at "
+            f"{pair.target.observed_addr}",
+        )
+    reachable = (node for node in (pair.target, pair.source) if not _is_behind_nat(node))
+    places = " and ".join(f"{node.name or node.id} ({', '.join(_endpoints(node))})" for node in reachable)
+    return f"{source} gets no answer from {target} through the mesh", f"open port {port} on {places}"
+
+
+def explain_black_hole(pair: NodePair, mtu: PathMtu) -> tuple[str, str]:
+    """Return the cause and the fix for a path that loses full-size packets."""
+    source, target = pair.names
+    cause = f"full-size packets from {source} to {target} are lost: {mtu.largest} bytes arrive, {mtu.expected} do not"
+    if pair.mesh is None:
+        return cause, (
+            f"set the MTU of the interfaces that connect {source} and {target} to {mtu.largest}, or allow ICMP "
+            '"fragmentation needed" on the path'
+        )
+    return cause, (
+        f"lower the MTU of the physical interface of {source} or {target} to that of the path between them, which is "
+        f"at least {mtu.largest + _MIN_WIREGUARD_OVERHEAD_BYTES}; the mesh's MTU follows"
+    )
+
+
+def explain_blocked_udp(pair: NodePair) -> tuple[str, str]:
+    """Return the cause and the fix for a target that answers TCP probes, but not the MTU test."""
+    source, target = pair.names
+    where = f"ports {_TASK_PORTS}/udp" if pair.mesh is None else "the mesh's interface in the firewall"
+    return (
+        f"{source} gets no answer from {target} at port {ECHO_PORT}/udp, so the MTU is unknown",
+        f"open {where} on {target}, and check that no other program there uses port {ECHO_PORT}/udp",
+    )
+
+
+def _endpoints(node: Node) -> tuple[str, ...]:
+    return (node.description.mesh.endpoints if node.description.mesh else ()) or (node.addr,)
+
+
+def _is_behind_nat(node: Node) -> bool:
+    """Return whether the leader sees the node at an address that is not its own."""
+    return bool(node.observed_addr) and node.observed_addr not in _endpoints(node)

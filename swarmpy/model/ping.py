@@ -1,0 +1,89 @@
+"""The results of testing the network between nodes."""
+
+import enum
+from typing import Annotated, Final
+
+import msgspec
+
+from swarmpy.model.base import Model
+
+MAX_PING_NODES: Final = 1000
+"""The maximum number of nodes in one test."""
+MAX_PEER_FAULTS: Final = 32
+"""How many faults a node reports. If it has more, its peers report the rest from their side."""
+
+_Count = Annotated[int, msgspec.Meta(ge=0, le=65535)]
+_Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
+
+
+class PathMtu(Model, frozen=True):
+    """The size of the `largest` IP packet that arrives, and the size that the sender's kernel `expects` to."""
+
+    largest: _Count
+    expected: _Count
+
+    @property
+    def is_black_hole(self) -> bool:
+        """Whether full-size packets are lost, and no ICMP error tells the sender."""
+        return self.largest < self.expected
+
+
+class PathMeasurement(Model, frozen=True):
+    """What a node has measured toward one address. `mtu` is None if it was not tested, or no datagram was answered."""
+
+    sent: _Count
+    received: _Count
+    round_trip_s: _Seconds | None = None
+    mtu: PathMtu | None = None
+
+
+class PeerFault(Model, frozen=True):
+    """A peer that has not answered for `duration_s`, or with `mtu`, that has not received full-size packets."""
+
+    node_id: Annotated[str, msgspec.Meta(max_length=64)]
+    duration_s: _Seconds
+    mtu: PathMtu | None = None
+
+
+class PingStatus(enum.StrEnum):
+    """The outcome of a test. The last three are about a node that could not test its pairs."""
+
+    OK = "ok"
+    UNREACHABLE = "unreachable"
+    UDP_BLOCKED = "udp-blocked"
+    MTU_BLACK_HOLE = "mtu-black-hole"
+    NODE_DOWN = "node-down"
+    OLDER_RELEASE = "older-release"
+    NOT_TESTED = "not-tested"
+
+
+class PingResult(Model, frozen=True):
+    """One direction of a pair of nodes, or without a target, a node that could not test its pairs.
+
+    Attributes:
+        source, target: the nodes' names.
+        status: a `PingStatus` value; a newer manager may send others.
+        address: the target's address that was tested.
+        sent, received: the number of probes and of their answers.
+        round_trip_s: the median; None without an answer.
+        mtu: the size of the largest IP packet that arrives; None if it is unknown.
+        cause, fix: plain text, for any status but `ok`.
+    """
+
+    source_id: str
+    source: str
+    status: str
+    target_id: str = ""
+    target: str = ""
+    address: str = ""
+    sent: int = 0
+    received: int = 0
+    round_trip_s: float | None = None
+    mtu: int | None = None
+    cause: str = ""
+    fix: str = ""
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether something is wrong. A node of an older release is not: the other nodes test the paths to it."""
+        return self.status not in (PingStatus.OK, PingStatus.OLDER_RELEASE)

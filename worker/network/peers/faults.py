@@ -1,0 +1,84 @@
+"""The faults that a node reports to the leader: peers that are silent, and paths that lose full-size packets."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.model.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
+from swarmpy.worker.network.peers.echo import EchoResponder
+from swarmpy.worker.network.peers.monitor import PeerMonitor
+
+TEST_INTERVAL_S: Final = 1.0
+"""The pause between two MTU tests, whatever the number of peers."""
+RETEST_AFTER_S: Final = 60.0
+RETEST_FAULT_AFTER_S: Final = 10.0
+WARM_UP_S: Final = 10.0
+"""How long after its start a worker does not know its faults yet, besides the time for its first MTU tests."""
+_log: Final = structlog.get_logger()
+
+
+class PeerFaultFinder:
+    """Tests the MTU of one peer at a time, and acknowledges the tests of others."""
+
+    def __init__(
+        self, monitor: PeerMonitor, measure_mtu: Callable[[str, str], Awaitable[PathMtu | None]], clock: Clock
+    ) -> None:
+        """
+        Args:
+            measure_mtu: `echo.measure_mtu`, for a source and a destination address.
+        """
+        self._monitor = monitor
+        self._measure_mtu = measure_mtu
+        self._clock = clock
+        self._started_s = clock.monotonic()
+        self._due_s: dict[tuple[str, str], float] = {}  # by node ID and address
+        self._black_holes: dict[tuple[str, str], tuple[float, PeerFault]] = {}  # with the time of the first failure
+
+    def faults(self) -> tuple[PeerFault, ...] | None:
+        """Return the oldest faults of peers that are not down, or None if it is too early to tell."""
+        monitor = self._monitor
+        first_tests_s = min(len(monitor.addresses) * TEST_INTERVAL_S, RETEST_AFTER_S)
+        if self._clock.monotonic() - self._started_s < WARM_UP_S + first_tests_s:
+            return None
+        found = {fault.node_id: fault for _, fault in self._black_holes.values()}
+        found |= {node_id: PeerFault(node_id, silent_s) for node_id, silent_s in monitor.silent_for_s().items()}
+        live = (fault for node_id, fault in found.items() if (row := monitor.nodes.get(node_id)) and not row.is_down)
+        return tuple(sorted(live, key=lambda fault: -fault.duration_s)[:MAX_PEER_FAULTS])
+
+    async def run(self, responder: EchoResponder) -> None:
+        """Run until cancelled."""
+        with contextlib.closing(responder):
+            while True:
+                responder.listen_on(self._monitor.own_addresses)
+                if (peer := self._next_peer()) is not None:
+                    await self._test(peer)
+                await self._clock.sleep(TEST_INTERVAL_S)
+
+    def _next_peer(self) -> tuple[str, str] | None:
+        now_s, silent = self._clock.monotonic(), self._monitor.silent_for_s()
+        self._due_s = {peer: self._due_s.get(peer, now_s) for peer in self._monitor.addresses.items()}
+        self._black_holes = {peer: hole for peer, hole in self._black_holes.items() if peer in self._due_s}
+        due = [peer for peer, due_s in self._due_s.items() if due_s <= now_s and peer[0] not in silent]
+        return min(due, key=lambda peer: (peer not in self._black_holes, self._due_s[peer]), default=None)
+
+    async def _test(self, peer: tuple[str, str]) -> None:
+        node_id, address = peer
+        try:
+            mtu = await self._measure_mtu(self._monitor.source, address)
+        except OSError as error:
+            _log.warning("peer_mtu_test_failed", node_id=node_id, error=str(error))
+            mtu = None
+        now_s = self._clock.monotonic()
+        if mtu is not None and mtu.is_black_hole:
+            if peer not in self._black_holes:
+                _log.warning("peer_mtu_black_hole", node_id=node_id, largest=mtu.largest, expected=mtu.expected)
+            since_s, _ = self._black_holes.get(peer, (now_s, None))
+            self._black_holes[peer] = since_s, PeerFault(node_id, now_s - since_s, mtu)
+        elif mtu is not None:
+            self._black_holes.pop(peer, None)
+        self._due_s[peer] = now_s + (RETEST_FAULT_AFTER_S if peer in self._black_holes else RETEST_AFTER_S)
