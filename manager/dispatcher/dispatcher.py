@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -39,7 +38,7 @@ from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import Node
 from swarmpy.model.route_status import EdgeNodeStatus
-from swarmpy.model.states import NodeState
+from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.task import Task
 
 log = structlog.get_logger()
@@ -481,9 +480,21 @@ class Dispatcher:
         if node is not None and any(getattr(node, name) != value for name, value in fields.items()):
             await self._store.update(_update_node_fields(node_id, level, fields))
 
-    async def handle_leave(self, session: WorkerSession) -> None:
-        """Mark a node DOWN at once that has stopped its tasks and left the cluster."""
-        await self._store.update(partial(_mark_down, session.node_id, "left the cluster", self._clock.now()))
+    async def handle_leave(self, session: WorkerSession, *, is_join_aborted: bool) -> None:
+        """Mark a node DOWN at once that has stopped its tasks and left the cluster.
+
+        A node whose join has failed is removed, or its name would be ambiguous after the next attempt.
+        """
+        now_s = self._clock.now()
+
+        def change(tx: Transaction) -> None:
+            node = tx.get(NODES, session.node_id)
+            if is_join_aborted and node is not None and node.is_off_mesh and node.role is NodeRole.WORKER:
+                tx.delete(NODES, node.id)
+            else:
+                _mark_down(session.node_id, "left the cluster", now_s, tx)
+
+        await self._store.update(change)
 
     async def handle_restart(self, node_id: str) -> None:
         """Start the grace period of a node whose swarmpyd is stopping while its tasks keep running.

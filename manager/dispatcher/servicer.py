@@ -235,7 +235,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             session.edge.record_status(message.edge_status.revision, message.edge_status.problems)
             session.wake()
         elif kind == "goodbye":
-            await self._dispatcher.handle_leave(session)
+            await self._dispatcher.handle_leave(session, is_join_aborted=message.goodbye.is_join_aborted)
         elif kind == "hello":
             raise invalid("a session must have only one hello")
 

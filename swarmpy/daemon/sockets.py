@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 BACKLOG = 4096
 UDP_BUFFER_BYTES = 4 << 20
-_SO_RCVBUFFORCE = 33  # not named by the socket module
+_SO_RCVBUFFORCE, _IP_FREEBIND = 33, 15  # not named by the socket module
 _LISTENING = "0A"  # TCP_LISTEN in /proc/net/tcp
 _WILDCARD_ADDRESSES = frozenset(("0.0.0.0", "::"))
 _SOCKET_TYPES = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
@@ -39,19 +39,22 @@ class BoundSocketRegistry:
         self._sockets: dict[BindKey, socket.socket] = {}
         self._unclaimed: dict[BindKey, float] = {}  # when to close each socket that no data plane has claimed
 
-    def bind(self, request: Request) -> None:
-        """Reply with a copy of the requested socket, binding it first if necessary."""
+    def bind(self, request: Request, mesh_addr: str = "") -> None:
+        """Reply with a copy of the requested socket, binding it first if necessary.
+
+        `mesh_addr` can be bound before the machine has it, because after a reboot the worker adds it a moment later.
+        """
         key = _parse_key(request)
         sock = self._sockets.get(key)
         if sock is None:
-            sock = self._sockets[key] = self._bind_replacing_conflicts(key)
+            sock = self._sockets[key] = self._bind_replacing_conflicts(key, is_expected=key[1] == mesh_addr)
         self._unclaimed.pop(key, None)
         request.respond({"ok": True}, [sock.fileno()])
 
-    def _bind_replacing_conflicts(self, key: BindKey) -> socket.socket:
+    def _bind_replacing_conflicts(self, key: BindKey, *, is_expected: bool) -> socket.socket:
         """Bind a new socket, closing conflicting ones that the current data plane has not claimed."""
         try:
-            return _bind(*key)
+            return _bind(*key, is_expected=is_expected)
         except RequestError as bind_failure:
             conflicting = [held for held in self._sockets if _conflicts(held, key)]
             if bind_failure.code != "in_use" or not conflicting or not self._unclaimed.keys() >= {*conflicting}:
@@ -60,7 +63,7 @@ class BoundSocketRegistry:
                 raise  # another program also has the port, so closing ours would not help, and they are still needed
         for held in conflicting:
             self._close(held)
-        return _bind(*key)
+        return _bind(*key, is_expected=is_expected)
 
     def _is_shared(self, key: BindKey) -> bool:
         """Return whether another program has bound the same port on any address."""
@@ -141,7 +144,8 @@ def _parse_key(request: Request) -> BindKey:
     return transport, canonical_address(address), port
 
 
-def _bind(transport: str, address: str, port: int) -> socket.socket:
+def _bind(transport: str, address: str, port: int, *, is_expected: bool) -> socket.socket:
+    """Bind a socket. With `is_expected`, the machine need not have the address yet."""
     family = address_family(address)
     assert family is not None, "the key was checked"
     try:
@@ -153,6 +157,8 @@ def _bind(transport: str, address: str, port: int) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         if transport == "tcp":
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if is_expected:
+            sock.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
         sock.bind((address, port))
         if transport == "tcp":
             sock.listen(BACKLOG)

@@ -304,7 +304,7 @@ class Supervisor:
             case "status":
                 request.respond_ok(**self._status())
             case "bind":
-                self._sockets.bind(request)
+                self._sockets.bind(request, str(self._state.node.get("mesh_addr", "")))
             case "unbind":
                 self._sockets.unbind(request)
             case "give":

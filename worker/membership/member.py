@@ -389,11 +389,11 @@ class ClusterComponents:
     def _live_tasks(self) -> list[Assignment]:
         return [task for task_id, task in self.runner.assignments.items() if self.runner.is_live(task_id)]
 
-    async def announce_leave(self) -> None:
+    async def announce_leave(self, *, is_join_aborted: bool) -> None:
         """Notify the managers, if reachable, that this node is leaving. The instance is unusable afterwards."""
         if self._runtime.api is not None:
             await self._runtime.api.attacher.leave()
-        self.session.leave()
+        self.session.leave(is_join_aborted=is_join_aborted)
         await self._wait_briefly(lambda: not self.session.connected_to)
         await self._drop_mesh_endpoints()
         self.runner.reports.acknowledge_all()  # otherwise task files remain until the node joins another cluster

@@ -160,7 +160,7 @@ class Membership:
             self._keys.save(initial.identity)
             await run_to_completion(self._activate(initial.identity, is_first=True))
             if spec.mesh is not None:
-                await self._enter_mesh(initial.identity)
+                await self._enter_mesh()
             return initial.identity, initial.seed.cluster.join_tokens.worker
 
     async def join(
@@ -215,22 +215,18 @@ class Membership:
             # Finish even if cancelled: the manager may become a voter at any moment, and its vote must not be lost.
             await run_to_completion(self._activate(identity))
             if joined.is_mesh_required:
-                await self._enter_mesh(identity)
+                await self._enter_mesh()
             return identity
 
-    async def _enter_mesh(self, identity: Identity) -> None:
+    async def _enter_mesh(self) -> None:
         """Wait until a new member is ready to use the mesh. If it cannot, leave the cluster again and raise."""
         try:
             await self._mesh.wait_until_ready()
         except SwarmError as error:
-            identity = self._identity or identity  # it now lists all managers
-            if identity.role is NodeRole.MANAGER:
-                await self._leave_raft_group(identity, force=True)
-            await run_to_completion(self._erase_membership(identity))
-            message = f"this node cannot join the mesh, and is not part of a swarm: {error.message}"
-            if identity.managers != (identity.advertise_addr,):
-                message += f"; `swarmpy node rm {identity.node_id}` on a manager removes its entry"
-            raise precondition(message) from error
+            await self._leave(force=True, is_join_aborted=True)
+            raise precondition(
+                f"this node cannot join the mesh, so it stays outside the swarm: {error.message}"
+            ) from error
 
     async def _activate(self, identity: Identity, *, is_first: bool = False) -> None:
         """Activate a new identity and start the manager if it has that role. Roll back if the manager refuses to run.
@@ -274,25 +270,28 @@ class Membership:
                 needed for quorum, or has a task that does not stop. Its membership is then unchanged.
         """
         async with self._lock:
-            identity = self._identity
-            if identity is None:
-                raise precondition("This node is not part of a swarm", Reason.NOT_IN_SWARM)
-            if identity.is_locked and not force:
-                raise locked()
-            if identity.role is NodeRole.MANAGER and not identity.is_locked:
-                await self._leave_raft_group(identity, force=force)
-            if self.member is not None:
-                try:
-                    await self.member.remove_all_tasks()
-                except TimeoutError as error:
-                    raise precondition("a task did not stop within a minute: check `swarmpy info`") from error
-            await run_to_completion(self._erase_membership(identity))
+            await self._leave(force=force, is_join_aborted=False)
 
-    async def _erase_membership(self, identity: Identity) -> None:
+    async def _leave(self, *, force: bool, is_join_aborted: bool) -> None:
+        identity = self._identity
+        if identity is None:
+            raise precondition("This node is not part of a swarm", Reason.NOT_IN_SWARM)
+        if identity.is_locked and not force:
+            raise locked()
+        if identity.role is NodeRole.MANAGER and not identity.is_locked:
+            await self._leave_raft_group(identity, force=force)
+        if self.member is not None:
+            try:
+                await self.member.remove_all_tasks()
+            except TimeoutError as error:
+                raise precondition("a task did not stop within a minute: check `swarmpy info`") from error
+        await run_to_completion(self._erase_membership(identity, is_join_aborted=is_join_aborted))
+
+    async def _erase_membership(self, identity: Identity, *, is_join_aborted: bool) -> None:
         """Erase the node's cluster state, after all tasks are gone."""
         try:
             if self.member is not None:
-                await self.member.announce_leave()
+                await self.member.announce_leave(is_join_aborted=is_join_aborted)
             if identity.role is NodeRole.MANAGER:
                 await self._manager.erase()
             await self._keys.erase()

@@ -113,8 +113,8 @@ def _reports(statuses: Mapping[str, TaskStatus]) -> list[pb.TaskReport]:
     return [pb.TaskReport(task_id=i, status=cast(types_pb2.TaskStatus, to_proto(s))) for i, s in statuses.items()]
 
 
-def goodbye() -> pb.WorkerMessage:
-    return pb.WorkerMessage(goodbye=pb.Goodbye())
+def goodbye(*, is_join_aborted: bool = False) -> pb.WorkerMessage:
+    return pb.WorkerMessage(goodbye=pb.Goodbye(is_join_aborted=is_join_aborted))
 
 
 def heartbeat() -> pb.WorkerMessage:

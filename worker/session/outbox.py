@@ -32,7 +32,7 @@ class Outbox:
         self._wake = asyncio.Event()
         self._beat_due = False
         self._closing = False
-        self._goodbye = False
+        self._goodbye: pb.WorkerMessage | None = None
         self._applied: tuple[int, tuple[str, ...]] | None = None
         self._ports: tuple[UnservedPort, ...] | None = None
         self._volumes: Collection[str] | None = None
@@ -92,9 +92,9 @@ class Outbox:
         self._closing = True
         self._wake.set()
 
-    def announce_leave(self) -> None:
+    def announce_leave(self, *, is_join_aborted: bool) -> None:
         """Notify the manager that this node has left the cluster, then close the stream."""
-        self._goodbye = True
+        self._goodbye = messages.goodbye(is_join_aborted=is_join_aborted)
         self.end()
 
     def put_dns_response(self, response: pb.WorkerMessage) -> None:
@@ -170,9 +170,9 @@ class Outbox:
             return self._stats.get_nowait()
         if not self._chunks.empty():
             return messages.log_chunk(self._chunks.get_nowait())
-        if self._goodbye:
-            self._goodbye = False
-            return messages.goodbye()
+        if self._goodbye is not None:
+            goodbye, self._goodbye = self._goodbye, None
+            return goodbye
         return None
 
     def _beat(self) -> None:

@@ -233,11 +233,11 @@ class Session:
         if self._outbox is not None:
             self._outbox.edge(status)
 
-    def leave(self) -> None:
+    def leave(self, *, is_join_aborted: bool = False) -> None:
         """Tell the manager that this node has left its cluster; no session is opened after that."""
         self._left = True
         if self._outbox is not None:
-            self._outbox.announce_leave()
+            self._outbox.announce_leave(is_join_aborted=is_join_aborted)
 
     async def _run_once(self, dialer: Dialer, address: str) -> SwarmError:
         """Run one session with the manager at `address` and return the error that ended it."""

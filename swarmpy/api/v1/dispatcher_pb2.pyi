@@ -610,12 +610,17 @@ Global___UnservedPorts: _TypeAlias = UnservedPorts  # noqa: Y015
 class Goodbye(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    IS_JOIN_ABORTED_FIELD_NUMBER: _builtins.int
+    is_join_aborted: _builtins.bool
+    """the node could not join the mesh, so it has never had a task"""
     def __init__(
         self,
+        *,
+        is_join_aborted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_join_aborted", b"is_join_aborted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

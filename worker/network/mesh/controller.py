@@ -200,6 +200,8 @@ class MeshController:
                 await self._reconcile(unsupported)
             except SwarmError as error:
                 self._record_failure(error.message)
+            except OSError as error:  # as when the process is out of file descriptors
+                self._record_failure(f"cannot check the mesh: {error}")
             else:
                 self._failing_since_s = None
                 self._status = replace(self._status, problem="")

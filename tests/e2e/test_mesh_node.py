@@ -1,0 +1,112 @@
+"""The mesh on real nodes: entering and leaving it, restarts, drift and reboots."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import socket
+
+import pytest
+
+from scripts.cluster import Cluster, Namespaces, Node, until
+from swarmpy.errors import SwarmError
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshSpec
+from swarmpy.worker.machine.namespace import open_in
+from tests.support.mesh import device_name, reaches, run_on_host, wg_show
+
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("mesh")]
+
+SPEC = ClusterSpec(heartbeat_period_s=20.0, mesh=MeshSpec())
+FIRST_ADDRESS, SECOND_ADDRESS = "10.253.0.1", "10.253.0.2"
+
+
+async def wait_for_mesh(cluster: Cluster, after: str) -> None:
+    async def is_up() -> bool:
+        return await asyncio.to_thread(reaches, cluster[0], SECOND_ADDRESS)
+
+    await until(is_up, what=f"the mesh works after {after}")
+
+
+def driver_pid(node: Node) -> int:
+    """Return the pid of the node's wireguard-go, or 0 if it uses the kernel's module."""
+    return int(node.status()["processes"].get("wireguard-go", {}).get("pid") or 0)
+
+
+def reboot(hosts: Namespaces, number: int, node: Node) -> None:
+    node.power_off()
+    hosts.reset(number)
+    record = node.state_dir / "node.json"
+    record.write_text(json.dumps(json.loads(record.read_text()) | {"boot_id": "earlier"}))
+    node.start()
+
+
+def assert_no_trace_of_mesh(node: Node) -> None:
+    assert device_name(node) not in run_on_host(node, "ip", "link")
+    assert "10.253." not in run_on_host(node, "ip", "route") + run_on_host(node, "nft", "list", "ruleset")
+    assert not (node.state_dir / "mesh").exists()
+
+
+async def test_the_mesh_survives_restarts_drift_and_a_reboot_without_a_manager() -> None:
+    hosts = Namespaces()
+    async with Cluster(workers=1, spec=SPEC, network=hosts) as cluster:
+        manager, worker = cluster.nodes
+        device, key, driver = device_name(worker), wg_show(worker, "public-key"), driver_pid(worker)
+        assert (await worker.client.node.info()).data_addr == SECOND_ADDRESS
+
+        worker.kill("swarmpyd")
+        worker.kill("worker")
+        assert reaches(manager, SECOND_ADDRESS, timeout_s=10)
+        worker.start()
+        await worker.ready()
+        assert driver_pid(worker) == driver
+
+        if driver:
+            os.kill(driver, signal.SIGKILL)
+            await until(lambda: asyncio.to_thread(lambda: driver_pid(worker) not in (0, driver)), what="it restarts")
+            await wait_for_mesh(cluster, "the death of wireguard-go")
+        run_on_host(worker, "wg", "set", device, "peer", wg_show(manager, "public-key"), "remove")
+        await wait_for_mesh(cluster, "a peer's removal")
+        run_on_host(worker, "ip", "link", "delete", device)
+        await wait_for_mesh(cluster, "the device's deletion")
+
+        manager.freeze("manager")
+        await worker.close()
+        await asyncio.to_thread(reboot, hosts, 2, worker)
+        await wait_for_mesh(cluster, "a reboot")
+        await worker.ready()
+        assert (await worker.client.node.info()).problems == ()
+        manager.thaw()
+
+        assert wg_show(worker, "public-key") == key
+        assert wg_show(worker, "private-key") not in worker.log() + manager.log()
+
+
+async def test_a_failed_join_leaves_nothing_and_each_join_has_its_own_key() -> None:
+    async with Cluster(spec=SPEC, network=Namespaces()) as cluster:
+        manager, worker = cluster.manager, cluster.new_node()
+        worker.start()
+        await worker.ready()
+        token = (await cluster.join_tokens()).worker
+
+        with open_in(worker.location.netns, lambda: socket.socket(type=socket.SOCK_DGRAM)) as other_program:
+            other_program.bind(("", DEFAULT_MESH_PORT))
+            with pytest.raises(SwarmError, match="another program uses the mesh's port 4788/udp"):
+                await worker.client.node.join(cluster.join_address, token)
+        assert (await worker.client.node.info()).state == "inactive"
+        assert [row.name for row in await cluster.list_nodes()] == [manager.name]
+        assert_no_trace_of_mesh(worker)
+
+        shutil.copytree(manager.state_dir / "mesh", worker.state_dir / "mesh")  # as on a cloned disk
+        joined = await worker.client.node.join(cluster.join_address, token)
+        assert wg_show(manager, "peers") == wg_show(worker, "public-key") != wg_show(manager, "public-key")
+        assert reaches(worker, FIRST_ADDRESS, timeout_s=10)
+
+        await worker.client.node.leave()
+        assert (await worker.client.node.info()).data_addr == worker.address
+        assert_no_trace_of_mesh(worker)
+        await cluster.client.nodes.remove(joined.node_id, force=True)
+        await until(lambda: asyncio.to_thread(lambda: not wg_show(manager, "peers")), what="the key is revoked")
