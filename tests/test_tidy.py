@@ -229,6 +229,8 @@ PURE: Final = (
     "worker/health/port_wait.py",
     "worker/logs/matching.py",
     "worker/logs/retention.py",
+    "worker/network/mesh/endpoint_choice.py",
+    "worker/network/mesh/wg_config.py",
     "worker/network/peers/detector.py",
     "worker/session/stats/counters.py",
     "worker/task/state.py",
