@@ -117,8 +117,8 @@ async def run_round(swarm: OverlaySwarm, targets: Mapping[Path, Sequence[Target]
     number, name = len(swarm.nodes), swarm.nodes[-1].name
     async with loaded(targets, swarm.root) as requests:
         await asyncio.sleep(SETTLE_S + random.random())  # so that the loss falls anywhere between two probes
-        await asyncio.to_thread(swarm.hosts.unplug, number)
         lost_s = time.time()
+        await asyncio.to_thread(swarm.hosts.unplug, number)
         await swarm.wait_for_node_state(name, NodeState.DOWN)
         await asyncio.sleep(SETTLE_S)
         swarm.hosts.plug_in(number)

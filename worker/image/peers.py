@@ -36,7 +36,7 @@ class ImagePeers:
         self._unreachable_nodes: frozenset[str] = frozenset()
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Have later fetches try these nodes last."""
+        """Have fetches try these nodes last, from their next blob on."""
         self._unreachable_nodes = node_ids
 
     @asynccontextmanager
@@ -50,7 +50,6 @@ class ImagePeers:
             return await stub.LocateImage(pb.LocateImageRequest(image_id=image_id), timeout=CALL_DEADLINE_S)
 
         location = await self._managers.request(locate)
-        location.sources.sort(key=lambda source: source.node_id in self._unreachable_nodes)
         async with AsyncExitStack() as stack:
             stubs: dict[str, Any] = {}
 
@@ -62,11 +61,11 @@ class ImagePeers:
                     stubs[source.node_id] = swarm_images_pb2_grpc.ImagePeerStub(channel)
                 return stubs[source.node_id]
 
-            yield PeerReader(self._client, image_id, location, connect)
+            yield PeerReader(self._client, image_id, location, connect, lambda: self._unreachable_nodes)
 
 
 class PeerReader:
-    """An `ImageSource` that tries the nodes in turn. `connect` returns the ImagePeer stub of one."""
+    """An `ImageSource` that tries the nodes in turn, those in `unreachable()` last. `connect` returns a node's stub."""
 
     def __init__(
         self,
@@ -74,8 +73,10 @@ class PeerReader:
         image_id: str,
         location: pb.ImageLocation,
         connect: Callable[[pb.ImageSource], Any],
+        unreachable: Callable[[], frozenset[str]],
     ) -> None:
         self._client, self._image_id, self._location, self._connect = client, image_id, location, connect
+        self._unreachable = unreachable
         self._failures: dict[str, str] = {}
         """Why each node is no longer tried, by its id."""
         self._is_unreachable = False
@@ -99,7 +100,7 @@ class PeerReader:
         self, name: Reference, wanted: Descriptor, offset: int = 0, *, verify: bool = False
     ) -> AsyncGenerator[bytes, None]:
         """Yield a blob from `offset` on, continuing with the next node if one fails. The caller verifies it."""
-        for source in self._location.sources:
+        for source in sorted(self._location.sources, key=lambda one: one.node_id in self._unreachable()):
             if source.node_id in self._failures:
                 continue
             self._last_sender[wanted.digest] = source
