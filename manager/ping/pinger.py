@@ -1,4 +1,4 @@
-"""Has nodes measure the paths between them, a bounded number at a time."""
+"""The fan-out of a ping: nodes measure the paths between them, a bounded number at a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which nodes can take part in a ping, and what their measurements mean. Pure."""
+"""The selection of nodes for a ping, and the verdicts on their measurements. Pure."""
 
 from __future__ import annotations
 

@@ -63,8 +63,8 @@ def explain_black_hole(pair: NodePair, mtu: PathMtu) -> tuple[str, str]:
             '"fragmentation needed" on the path'
         )
     return cause, (
-        f"lower the MTU of the physical interface of {source} or {target} to that of the path between them, which is "
-        f"at least {mtu.largest + _MIN_WIREGUARD_OVERHEAD_BYTES}; the mesh's MTU follows"
+        f"set the MTU of the interface that carries the mesh on {source} or {target} to "
+        f"{mtu.largest + _MIN_WIREGUARD_OVERHEAD_BYTES}, and the mesh's MTU follows"
     )
 
 

@@ -107,7 +107,8 @@ async def measure(args: argparse.Namespace) -> int:
         network.plug_in(len(nodes))
     busy = 100 * (1 - (idle_after - idle) / (total_after - total))
     per_worker = 100 * spent_s / (60 * args.minutes) / len(nodes)
-    print(*false_drops, sep="\n")
+    for line in false_drops:
+        print(line)
     print_table(
         ["minutes", "mesh", "drops", "loss %", "CPUs busy %", "worker % of a core", "real loss noticed after s"],
         [(args.minutes, "yes" if args.mesh else "no", len(false_drops), loss, busy, per_worker, noticed_s)],

@@ -17,7 +17,7 @@ _Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 
 
 class PathMtu(Model, frozen=True):
-    """The size of the `largest` IP packet that arrives, and the size that the sender's kernel `expects` to."""
+    """The size of the `largest` IP packet that arrives, and the MTU that is `expected` by the sender's kernel."""
 
     largest: _Count
     expected: _Count

@@ -48,6 +48,12 @@ def ping(session: Session, refs: Sequence[str], show_all: bool, mesh: bool, form
         return await client.ping.nodes(named, on_mesh=mesh)
 
     results = session.run(work)
+    show_results(session, results, format_=format_, show_all=show_all)
+    if any(one.is_failure for one in results):
+        raise click.exceptions.Exit(1)
+
+
+def show_results(session: Session, results: Sequence[PingResult], *, format_: str, show_all: bool) -> None:
     is_cut = is_default_table(format_) and not show_all and len(results) > MAX_ROWS
     by_name = functools.cache(natural_sort_key)
     ordered = sorted(results, key=lambda one: (by_name(one.source), by_name(one.target)))
@@ -58,12 +64,10 @@ def ping(session: Session, refs: Sequence[str], show_all: bool, mesh: bool, form
     if not results:
         session.warn("There is no other node to test.")
     _explain(session, ordered)
-    if any(one.is_failure for one in results):
-        raise click.exceptions.Exit(1)
 
 
 def _badness(result: PingResult) -> tuple[bool, bool, int, float]:
-    return result.is_failure, not result.target, result.sent - result.received, result.round_trip_s or 0.0
+    return not result.target, result.is_failure, result.sent - result.received, result.round_trip_s or 0.0
 
 
 def _row(result: PingResult) -> dict[str, Any]:

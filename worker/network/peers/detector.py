@@ -30,7 +30,7 @@ MAX_PROBES_PER_S: Final = 500
 RETRIES: Final = 12
 """With 10 % loss in each direction, a probe and all its retries are lost once in two billion times."""
 SILENT_INTERVAL_S: Final = 0.85
-"""How long a silent peer has to answer each probe. It ends before the kernel would retransmit the SYN."""
+"""How long a silent peer has to answer each probe."""
 MAX_TOLERANCE_S: Final = 3.0
 TOLERANCE_HALF_LIFE_S: Final = 300.0
 MIN_HOLD_DOWN_S: Final = 1.0
@@ -148,11 +148,14 @@ class FailureDetector:
     def _retry(self, now_s: float) -> list[Probe]:
         probes: list[Probe] = []
         for node_id, peer in list(self._awaited.items()):
-            is_overdue = now_s - peer.retried_at_s > 1.25 * peer.round_trip_s + STEP_S / 2
+            waited_s = now_s - peer.retried_at_s
+            is_overdue = waited_s > 1.25 * peer.round_trip_s + STEP_S / 2
             if peer.retries == RETRIES:
                 if is_overdue:
                     self._on_silence(node_id, peer, now_s)
-            elif now_s - peer.retried_at_s >= peer.tolerance(now_s) / RETRIES if peer.retries else is_overdue:
+                continue
+            is_due = waited_s >= peer.tolerance(now_s) / RETRIES if peer.retries else is_overdue
+            if is_due:
                 peer.retries += 1
                 peer.retried_at_s = now_s
                 probes.append((node_id, peer.retries))

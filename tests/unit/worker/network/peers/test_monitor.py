@@ -1,65 +1,12 @@
 from __future__ import annotations
 
-import asyncio
-import errno
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 import pytest
 
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
 from swarmpy.model.mesh import MeshPeer
-from swarmpy.worker.network.peers.monitor import PeerMonitor, can_probe
+from swarmpy.worker.network.peers.monitor import can_probe
 from swarmpy.worker.session.metrics import PeerMetrics
-from tests.support.clock import FakeClock
-
-OWN, B, C = (NodeAddress(name, f"10.0.0.{number}") for number, name in enumerate("abc", 1))
-
-
-class Rig:
-    """A monitor, and its prober, whose peers answer unless their address is `lost`."""
-
-    def __init__(self) -> None:
-        self.clock = FakeClock()
-        self.changes: list[set[str]] = []
-        self.monitor = PeerMonitor(
-            "a", OWN.address, lambda _: self, self.clock, lambda ids: self.changes.append({*ids})
-        )
-        self.targets: dict[str, str] = {}
-        self.lost: set[str] = set()
-        self.is_exhausted = False
-        self._answers: dict[str, int] = {}
-
-    def add(self, node_id: str, address: str) -> None:
-        self.targets[node_id] = address
-
-    def remove(self, node_id: str) -> None:
-        del self.targets[node_id]
-        self._answers.pop(node_id, None)
-
-    def send(self, node_id: str, attempt: int) -> None:
-        if self.is_exhausted:
-            raise OSError(errno.EMFILE, "Too many open files")
-        if self.targets[node_id] not in self.lost:
-            self._answers.setdefault(node_id, attempt)
-
-    def collect(self) -> dict[str, int]:
-        answers, self._answers = self._answers, {}
-        return answers
-
-    def close(self) -> None:
-        self.targets.clear()
-
-
-@asynccontextmanager
-async def running() -> AsyncIterator[Rig]:
-    rig = Rig()
-    async with asyncio.TaskGroup() as group:
-        task = group.create_task(rig.monitor.run())
-        rig.monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=(OWN, B, C)))
-        await rig.clock.advance(1)
-        yield rig
-        task.cancel()
+from tests.support.peer_monitor import OWN, B, C, Rig, running
 
 
 def metrics(rig: Rig) -> dict[str, float]:

@@ -12,13 +12,11 @@ from scripts.cluster.polling import blocking_until
 from swarmpy.addresses import PROBE_PORTS
 from swarmpy.worker.network.peers.probes import PeerProber
 
-PEER = "127.0.47.2"
-
 
 @pytest.fixture
-def prober() -> Iterator[PeerProber]:
-    with contextlib.closing(PeerProber("127.0.47.1")) as prober:
-        prober.add("b", PEER)
+def prober(source: str, peer: str) -> Iterator[PeerProber]:
+    with contextlib.closing(PeerProber(source)) as prober:
+        prober.add("b", peer)
         yield prober
 
 
@@ -29,8 +27,8 @@ def test_each_probe_of_a_closed_port_is_answered_once(prober: PeerProber) -> Non
         assert prober.collect() == {}
 
 
-def test_program_on_the_port_counts_as_an_answer_and_sees_no_connection(prober: PeerProber) -> None:
-    with socket.create_server((PEER, PROBE_PORTS[0])) as listener:
+def test_program_on_the_port_counts_as_an_answer_and_sees_no_connection(prober: PeerProber, peer: str) -> None:
+    with socket.create_server((peer, PROBE_PORTS[0])) as listener:
         listener.setblocking(False)
         for _ in range(2):
             prober.send("b", 0)

@@ -1,0 +1,54 @@
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import cast
+
+from msgspec.structs import replace
+
+from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.mesh import MeshPeer
+from swarmpy.model.ping import PathMtu
+from swarmpy.worker.network.peers.echo import EchoResponder
+from swarmpy.worker.network.peers.faults import PeerFaultFinder
+from tests.support.peer_monitor import OWN, B, C, running
+
+WORKS, BLACK_HOLE = PathMtu(1500, 1500), PathMtu(1400, 1500)
+
+
+class FakeResponder:
+    addresses: Collection[str] = ()
+
+    def listen_on(self, addresses: Collection[str]) -> None:
+        self.addresses = addresses
+
+    def close(self) -> None:
+        self.addresses = ()
+
+
+async def test_faults_follow_silence_and_black_holes() -> None:
+    mtus: dict[str, PathMtu | None] = {B.address: WORKS, C.address: BLACK_HOLE}
+
+    async def measure_mtu(source: str, address: str) -> PathMtu | None:
+        return mtus[address]
+
+    async with running() as rig, asyncio.TaskGroup() as group:
+        finder, responder = PeerFaultFinder(rig.monitor, measure_mtu, rig.clock), FakeResponder()
+        task = group.create_task(finder.run(cast("EchoResponder", responder)))
+
+        async def faults_after(seconds: float) -> list[tuple[str, int, PathMtu | None]] | None:
+            await rig.clock.advance(seconds)
+            faults = finder.faults()
+            return None if faults is None else [(one.node_id, round(one.duration_s), one.mtu) for one in faults]
+
+        assert await faults_after(5) is None
+        rig.lost.add(B.address)
+        assert await faults_after(10) == [("c", 10, BLACK_HOLE), ("b", 10, None)]
+        mtus[C.address] = None  # its worker restarts
+        own = replace(OWN, mesh=MeshPeer("10.253.0.1", "key"))
+        rig.monitor.apply_update(EndpointsUpdate(2, nodes=(own, replace(B, is_down=True))))
+        assert await faults_after(10) == [("c", 10, BLACK_HOLE)]
+        assert responder.addresses == {OWN.address, "10.253.0.1"}
+        mtus[C.address] = WORKS
+        assert await faults_after(10) == []
+        task.cancel()
