@@ -29,6 +29,8 @@ PACKAGES: Final = {
     "nft": "nftables",
     "nsenter": "util-linux",
     "runc": "runc",
+    "wg": "wireguard-tools",
+    "wireguard-go": "wireguard-go",
 }
 """The Debian package of each program that the trial needs."""
 CONDA_PACKAGES: Final = {"minio": "minio-server", "restic": "restic"}
@@ -36,7 +38,7 @@ CONDA_PACKAGES: Final = {"minio": "minio-server", "restic": "restic"}
 
 def main() -> int:
     """Run the trial. Return 0 only if all selected events ran and broke no rule."""
-    events = _parse_args()
+    events, mesh = _parse_args()
     if os.geteuid() != 0:
         sys.exit("the trial needs root, for containers and network namespaces")
     if missing := [package for program, package in PACKAGES.items() if not shutil.which(program)]:
@@ -51,7 +53,7 @@ def main() -> int:
     try:
         with isolated_run():
             images.base_layer()
-            asyncio.run(_run(events, results))
+            asyncio.run(_run(events, results, mesh=mesh))
     except (KeyboardInterrupt, asyncio.CancelledError):
         status = EXIT_INTERRUPTED
     except TrialError as error:
@@ -65,15 +67,16 @@ def main() -> int:
     return status or int(bool(failures))
 
 
-async def _run(events: Sequence[Event], results: list[Result]) -> None:
+async def _run(events: Sequence[Event], results: list[Result], *, mesh: bool) -> None:
     """Run the trial, cancelling it cleanly on SIGTERM as well as SIGINT."""
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    await run_trial(events, OUTPUT, results)
+    await run_trial(events, OUTPUT, results, mesh=mesh)
 
 
-def _parse_args() -> Sequence[Event]:
+def _parse_args() -> tuple[Sequence[Event], bool]:
+    """Return the events to run, and whether the swarm starts on the mesh."""
     by_name = {event.name: event for event in EVENTS}
     listing = "\n".join(f"  {event.name:26}{event.run.__doc__}" for event in EVENTS)
     parser = argparse.ArgumentParser(
@@ -84,10 +87,12 @@ def _parse_args() -> Sequence[Event]:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("events", nargs="*", metavar="EVENT", help="the events to run, in this order (default: all)")
-    names = [name for word in parser.parse_args().events for name in word.split(",")]
+    parser.add_argument("--mesh", action="store_true", help="create the swarm with the mesh")
+    args = parser.parse_args()
+    names = [name for word in args.events for name in word.split(",")]
     if unknown := [name for name in names if name not in by_name]:
         parser.error(f"unknown event {unknown[0]!r}; choose from {', '.join(by_name)}")
-    return [by_name[name] for name in names] or EVENTS
+    return [by_name[name] for name in names] or EVENTS, args.mesh
 
 
 if __name__ == "__main__":

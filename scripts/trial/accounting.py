@@ -11,7 +11,10 @@ from scripts.trial.load.records import Operation
 
 WEB_CLIENTS: Final = ("page", "order", "upload")
 CLIENTS: Final = (*WEB_CLIENTS, "patroni", "redis")
+STEADY_CLIENT: Final = "steady"
 MAX_HANG_S: Final = 5.0
+SLOW_S: Final = 0.5
+REROUTE_S: Final = 1.0
 
 
 @dataclass(frozen=True)
@@ -22,6 +25,24 @@ class Period:
     def overlap_s(self, operation: Operation) -> float:
         """Return for how long an operation was in flight during this period; negative if it never was."""
         return min(operation.end_s, self.end_s) - max(operation.start_s, self.start_s)
+
+
+@dataclass(frozen=True)
+class Loss:
+    """A host that was cut off at `at_s`, and marked as down during `down`."""
+
+    at_s: float
+    down: Period
+
+
+@dataclass(frozen=True)
+class Rerouting:
+    """The steady client's requests while a host was cut off. `late` ones were slow after `REROUTE_S` had passed."""
+
+    sent: int
+    failed: int
+    slow: int
+    late: int
 
 
 @dataclass(frozen=True)
@@ -49,6 +70,7 @@ class Result:
         lost: the number of acknowledged writes, of this event or an earlier one, that were first missed after it. None
             if the data could not be read.
         hang: the longest wait while a node was marked down; None if the event loses no single node.
+        rerouting: None unless the steady client ran while a host was lost.
         errors: the event's own checks that failed.
     """
 
@@ -59,6 +81,7 @@ class Result:
     acknowledged: int
     lost: int | None
     hang: Hang | None = None
+    rerouting: Rerouting | None = None
     errors: tuple[str, ...] = ()
 
 
@@ -83,6 +106,15 @@ def longest_hang(operations: Iterable[Operation], down: Period) -> Hang:
     """
     hangs = (Hang(each.client, down.overlap_s(each)) for each in operations if down.overlap_s(each) > 0)
     return max(hangs, key=lambda hang: hang.duration_s, default=Hang("", 0.0))
+
+
+def rerouting(operations: Iterable[Operation], loss: Loss) -> Rerouting | None:
+    """Summarize the steady client's requests during a loss, if it ran."""
+    period = Period(loss.at_s, loss.down.end_s)
+    sent = [each for each in operations if each.client == STEADY_CLIENT and period.overlap_s(each) >= 0]
+    slow = [each for each in sent if each.end_s - each.start_s > SLOW_S]
+    late = sum(each.start_s > loss.at_s + REROUTE_S for each in slow)
+    return Rerouting(len(sent), sum(bool(each.error) for each in sent), len(slow), late) if sent else None
 
 
 def outside(operations: Iterable[Operation], periods: Collection[Period]) -> list[Operation]:
@@ -117,6 +149,8 @@ def violations(result: Result) -> list[str]:
         found.append(f"{result.lost} acknowledged writes were lost")
     if result.keeps_serving and result.web.failed:
         found.append(f"{result.web.failed} requests to the web application failed")
+    if result.rerouting and result.rerouting.failed:
+        found.append(f"{result.rerouting.failed} GETs through a connected host failed")
     if result.hang and result.hang.duration_s > MAX_HANG_S:
         hang = result.hang
         found.append(f"the {hang.client} client hung for {hang.duration_s:.1f} s after the node was marked down")
@@ -126,7 +160,7 @@ def violations(result: Result) -> list[str]:
 def table(results: Iterable[Result]) -> str:
     """Format results as a Markdown table."""
     header = ("Event", "Web: failed", "Web: outage", "Patroni: failed", "Patroni: outage", "Lost writes", "Hang")
-    rows = [header, *map(_cells, results)]
+    rows = [(*header, "Steady GETs"), *map(_cells, results)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows]
     lines.insert(1, f"|{'|'.join('-' * (width + 2) for width in widths)}|")
@@ -134,6 +168,7 @@ def table(results: Iterable[Result]) -> str:
 
 
 def _cells(result: Result) -> tuple[str, ...]:
+    gets = result.rerouting
     return (
         result.event,
         f"{result.web.failed} of {result.web.sent}",
@@ -142,4 +177,5 @@ def _cells(result: Result) -> tuple[str, ...]:
         f"{result.patroni.outage_s:.1f} s",
         f"{'?' if result.lost is None else result.lost} of {result.acknowledged}",
         f"{result.hang.duration_s:.1f} s" if result.hang else "",
+        f"{gets.failed} failed, {gets.slow} slow ({gets.late} late) of {gets.sent}" if gets else "",
     )

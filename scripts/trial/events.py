@@ -17,7 +17,7 @@ from typing import Final
 
 from scripts.cluster import Node, until
 from scripts.trial import images
-from scripts.trial.accounting import Period
+from scripts.trial.accounting import Loss, Period
 from scripts.trial.production import RECOVERY_TIMEOUT_S, Production, TrialError
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import Node as NodeRow
@@ -33,13 +33,13 @@ class Event:
     """A row of the table.
 
     Args:
-        run: causes the event. If it loses a node, it returns the period during which that node was marked down.
+        run: causes the event. If it loses a node, it returns when.
         keeps_serving: the event is planned and does not restart the shop's database, so no web request may fail.
         primary_on: selects the host to which Patroni's primary is moved beforehand, to make the event hit it.
     """
 
     name: str
-    run: Callable[[Production], Awaitable[Period | None]]
+    run: Callable[[Production], Awaitable[Loss | None]]
     keeps_serving: bool = False
     primary_on: Callable[[Production], Node] | None = None
 
@@ -139,22 +139,26 @@ async def _drained(production: Production, host: Node) -> AsyncIterator[None]:
         await production.cli("node", "update", "--availability=active", host.name)
 
 
-async def power_loss(production: Production) -> Period:
+async def power_loss(production: Production) -> Loss:
     """Cut the power of the host with the shop's database, Redis and Patroni's primary."""
+    lost_s = time.time()
     await production.hosts.power_off(production.data_host)
     try:
-        return await _stay_down(production, production.data_host)
+        return Loss(lost_s, await _stay_down(production, production.data_host))
     finally:
         await production.hosts.power_on(production.data_host)
 
 
-async def network_cut(production: Production) -> Period:
+async def network_cut(production: Production) -> Loss:
     """Disconnect a host with Patroni's primary and a web replica. Its tasks keep running."""
-    production.hosts.unplug(production.spare_host)
-    try:
-        return await _stay_down(production, production.spare_host)
-    finally:
-        production.hosts.plug_in(production.spare_host)
+    async with production.steady_load():
+        await asyncio.sleep(3.0)  # until the visitor has started
+        lost_s = time.time()
+        production.hosts.unplug(production.spare_host)
+        try:
+            return Loss(lost_s, await _stay_down(production, production.spare_host))
+        finally:
+            production.hosts.plug_in(production.spare_host)
 
 
 async def _stay_down(production: Production, host: Node) -> Period:
@@ -170,6 +174,13 @@ async def _stay_down(production: Production, host: Node) -> Period:
     production.note(f"{host.name} was marked down {time.time() - row.updated_at:.1f} s ago")
     await asyncio.sleep(row.updated_at + FAULT_S - time.time())
     return Period(row.updated_at, time.time())
+
+
+async def mesh_conversion(production: Production) -> None:
+    """Move the swarm onto the mesh, unless it is there. Each host is drained in turn, also the database's."""
+    await production.cli("swarm", "update", "--mesh", "--yes")
+    if outside := [row.name for row in await production.control_host.client.nodes.list() if not row.is_on_mesh]:
+        raise TrialError(f"these hosts are not on the mesh: {', '.join(outside)}")
 
 
 async def full_disk(production: Production) -> None:
@@ -276,6 +287,7 @@ EVENTS: Final = (
     Event("drain-database", drain_database),
     Event("power-loss", power_loss, primary_on=_data_host),
     Event("network-cut", network_cut, primary_on=_spare_host),
+    Event("mesh-conversion", mesh_conversion),
     Event("full-disk", full_disk, primary_on=_data_host),
     Event("cold-start", cold_start),
     Event("snapshot-restore", snapshot_restore),

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from scripts.cluster import STOP_TASKS, Cluster, Namespaces, Node
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.worker.volume.mount_syscalls import mount, unmount
 
 _DISK_SIZE: Final = "2g"
@@ -28,10 +30,11 @@ exec "$@"
 class Hosts(Cluster):
     """The trial's cluster. Use it with `async with`, inside `isolated_run`."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, mesh: bool = False) -> None:
         self._namespaces = Namespaces()
         super().__init__(
             managers=3,
+            spec=ClusterSpec(mesh=MeshSpec() if mesh else None),
             network=self._namespaces,
             options=(*STOP_TASKS, "--containerd", ""),
             wrap=("unshare", "--mount", "sh", "-ec", _BOOT, "sh"),

@@ -180,12 +180,21 @@ class Production:
             f"--mount=type=bind,src={self._records},dst=/records",
             *("--workdir=/", images.BASE, "python3", "-m", "scripts.trial.load.overlay", "/records"),
         )
+        async with self._visitors("scripts.trial.load.web", *self.hosts.nodes):
+            yield
+
+    def steady_load(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Run a visitor that sends up to 20 GETs a second through the control host."""
+        return self._visitors("scripts.trial.load.steady", self.control_host)
+
+    @contextlib.asynccontextmanager
+    async def _visitors(self, module: str, *hosts: Node) -> AsyncIterator[None]:
         ca_file = self.hosts.root / "ca.pem"
         ca_file.write_text((await self.cli("route", "ca", quiet=True)).out)
         visitors = await asyncio.create_subprocess_exec(
             *self.hosts.visitors.nsenter,
-            *(sys.executable, "-m", "scripts.trial.load.web", str(self._records), SHOP_HOST, str(ca_file)),
-            *(node.address for node in self.hosts.nodes),
+            *(sys.executable, "-m", module, str(self._records), SHOP_HOST, str(ca_file)),
+            *(node.address for node in hosts),
             cwd=ROOT,
         )
         try:

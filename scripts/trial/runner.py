@@ -22,9 +22,9 @@ _SWITCHOVER_ATTEMPTS: Final = 4
 _WRITERS: Final = ("order", "upload", "patroni")
 
 
-async def run_trial(events: Sequence[Event], output: Path, results: list[Result]) -> None:
+async def run_trial(events: Sequence[Event], output: Path, results: list[Result], *, mesh: bool) -> None:
     """Append each event's result to `results`. Stop after an event from which the production does not recover."""
-    async with Hosts() as hosts, contextlib.AsyncExitStack() as cleanup:
+    async with Hosts(mesh=mesh) as hosts, contextlib.AsyncExitStack() as cleanup:
         (storage := hosts.root / "storage").mkdir()
         production = Production(hosts, cleanup.enter_context(s3_server(storage, hosts.storage)), output)
         try:
@@ -44,9 +44,9 @@ async def _run_events(production: Production, events: Sequence[Event]) -> AsyncI
     for event in events:
         await _prepare(production, event)
         production.note(f"===== {event.name}")
-        start_s, errors, down, lost = time.time(), [], None, None
+        start_s, errors, loss, lost = time.time(), [], None, None
         try:
-            down = await event.run(production)
+            loss = await event.run(production)
         except _FAILURES as error:
             errors.append(str(error))
         try:
@@ -66,7 +66,8 @@ async def _run_events(production: Production, events: Sequence[Event]) -> AsyncI
             patroni=accounting.traffic(operations, ["patroni"], period),
             acknowledged=writes.sent - writes.failed,
             lost=None if lost is None else len(lost),
-            hang=accounting.longest_hang(operations, down) if down else None,
+            hang=accounting.longest_hang(operations, loss.down) if loss else None,
+            rerouting=accounting.rerouting(operations, loss) if loss else None,
             errors=tuple(errors),
         )
         if lost is None:

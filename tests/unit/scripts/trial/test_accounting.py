@@ -92,11 +92,21 @@ def test_violations(changes, expected):
 def test_table_has_a_row_for_each_event():
     lines = accounting.table([CLEAN, replace(CLEAN, event="cut", lost=None, hang=Hang("redis", 1.5))]).splitlines()
     assert lines[2:] == [
-        "| drain | 0 of 100    | 0.5 s       | 3 of 40         | 4.0 s           | 0 of 90     |       |",
-        "| cut   | 0 of 100    | 0.5 s       | 3 of 40         | 4.0 s           | ? of 90     | 1.5 s |",
+        "| drain | 0 of 100    | 0.5 s       | 3 of 40         | 4.0 s           | 0 of 90     |       |             |",
+        "| cut   | 0 of 100    | 0.5 s       | 3 of 40         | 4.0 s           | ? of 90     | 1.5 s |             |",
     ]
 
 
 def test_record_that_is_still_being_written_is_not_read(tmp_path):
     (tmp_path / "page.jsonl").write_text(json.dumps(asdict(request(1, 2))) + '\n{"client": "pa')
     assert records.read(tmp_path) == [request(1, 2)]
+
+
+def test_a_slow_request_is_late_only_if_it_starts_a_second_after_the_loss():
+    times = [(1, 3, ""), (9.9, 10.8, ""), (10.9, 11.9, ""), (12, 12.1, "502"), (13, 16, "")]
+    operations = [request(*each, client=accounting.STEADY_CLIENT) for each in times]
+    loss = accounting.Loss(10, Period(15, 30))
+    found = accounting.rerouting([*operations, request(12, 20)], loss)
+    assert found == accounting.Rerouting(sent=4, failed=1, slow=3, late=1)
+    assert accounting.violations(replace(CLEAN, rerouting=found)) == ["1 GETs through a connected host failed"]
+    assert accounting.rerouting([request(12, 20)], loss) is None
