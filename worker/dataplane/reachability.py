@@ -27,13 +27,10 @@ def avoided_backends(
         neighbours: the tasks' addresses on networks, by task ID.
     """
     lost = [one for one in backends if one.node_id in unreachable_nodes]
+    usable = [one for one in backends if not (one.starting or one.node_is_down or one.node_id in unreachable_nodes)]
     avoided: list[Backend] = []
     for version in dict.fromkeys(map(_version, lost)):
-        others = [
-            one
-            for one in backends
-            if _version(one) == version and not one.starting and one.node_id not in unreachable_nodes
-        ]
+        others = [one for one in usable if _version(one) == version]
         if not others:
             continue
         served = set[TargetPort | str]().union(*(_served(one, neighbours) for one in others))

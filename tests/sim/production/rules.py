@@ -6,6 +6,7 @@
 4. Success means done.
 5. Status agrees with traffic.
 6. Only a program that fails counts as a crash, never a deploy, a drain or a reboot.
+7. A node that cannot reach a peer keeps a listener for each route, and a task of each version.
 
 `operations.py` checks the parts of rules 1 and 4 that concern a single command.
 """
@@ -72,6 +73,7 @@ async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
     _check_waiting_clients(cluster, model)
     await _check_status(cluster)
     _check_crashes(cluster)
+    await _check_rerouting(cluster)
 
 
 def _check_live_settings(cluster: SimulatedCluster, model: Model) -> None:
@@ -90,6 +92,21 @@ def _check_crashes(cluster: SimulatedCluster) -> None:
     for task in cluster.store.view().all(TASKS):
         if any(at > task.created_at for at in task.crash_times):  # earlier ones are inherited
             assert task.exit_code == 1, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
+
+
+async def _check_rerouting(cluster: SimulatedCluster) -> None:
+    """Let the entry node lose each node in turn. The managers would not notice, so this needs no operation."""
+    table, routes = cluster.entry_node.endpoints, (await cluster.route_listing()).routes
+
+    def served() -> tuple[list[set[bool]], list[set[bool]]]:
+        listeners = [set(map(bool, cluster.responders(route.service_id, route.spec.port))) for route in routes]
+        return listeners, [{one.canary for one in table.ready(service_id)} for service_id in table.services]
+
+    before = served()
+    for name in cluster.workers:
+        table.set_unreachable_nodes(frozenset({name}))
+        assert served() == before, f"rule 7: without {name}, {served()} is served instead of {before}"
+    table.set_unreachable_nodes(frozenset())
 
 
 def _check_waiting_clients(cluster: SimulatedCluster, model: Model) -> None:

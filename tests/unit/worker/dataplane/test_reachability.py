@@ -40,7 +40,7 @@ def serving(table: EndpointTable) -> list[str]:
         ((on("a"), on("b", canary=True)), ["a", "b"]),
         ((on("a"), on("b", canary=True), on("c", canary=True)), ["a", "c"]),
         ((on("a", canary=True, standby=True), on("b")), ["b"]),
-        ((on("a", node_is_down=True), on("b")), ["a"]),
+        ((on("a", node_is_down=True), on("b")), ["b"]),
     ],
 )
 def test_a_task_is_avoided_only_if_others_can_replace_it(backends, expected) -> None:
