@@ -12,7 +12,7 @@ from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, service
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "ipsec", "nft")]
 
-IP = 0x0800
+ALL_PROTOCOLS, IP = 0x0003, 0x0800
 UDP, ESP = 17, 50
 TUNNELS = (4789, 4790)
 
@@ -23,9 +23,8 @@ async def test_encrypted_overlay_across_two_hosts() -> None:
         await swarm.create(service("web", network, command=SERVE, replicas=2))
         one, other = await swarm.running("web", 2)
         assert one.node_id != other.node_id
-        with swarm.on_host(
-            swarm.nodes[0], lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(IP))
-        ) as wire:
+        with swarm.on_host(swarm.nodes[0], lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)) as wire:
+            wire.bind(("eth0", ALL_PROTOCOLS))  # a socket for one protocol would miss outgoing packets
 
             async def answers() -> bool:
                 return swarm.get(one, address(other, network)) == default_task_hostname(other.id)
@@ -34,8 +33,8 @@ async def test_encrypted_overlay_across_two_hosts() -> None:
             large = ("ping", "-c", "1", "-W", "5", "-s", "4000", address(other, network))
             assert swarm.run_in(one, *large).returncode == 0
             packets = heard(wire)
-        protocols = [packet[9] for packet in packets]
-        assert protocols.count(ESP) >= 10
+        senders = {socket.inet_ntoa(packet[12:16]) for packet in packets if packet[9] == ESP}
+        assert senders == {node.address for node in swarm.nodes}
         assert not any(default_task_hostname(other.id).encode() in packet for packet in packets), "what it answers"
         plain = [packet for packet in packets if packet[9] == UDP and int.from_bytes(packet[22:24], "big") in TUNNELS]
         assert plain == []
@@ -54,11 +53,13 @@ async def test_encrypted_overlay_across_two_hosts() -> None:
 
 
 def heard(wire: socket.socket) -> list[bytes]:
-    """Return the packets that have passed."""
+    """Return the IPv4 packets that have passed."""
     wire.setblocking(False)
     packets = []
     while True:
         try:
-            packets.append(wire.recv(1 << 16))
+            packet, (_, protocol, *_) = wire.recvfrom(1 << 16)
         except BlockingIOError:
             return packets
+        if protocol == IP:
+            packets.append(packet)
