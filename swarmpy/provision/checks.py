@@ -213,8 +213,8 @@ def port_problems(facts: HostFacts, own_ports: Sequence[int], peer_ports: Sequen
         if str(port) in facts.listening_ports.split():
             yield f"port {port}/tcp is in use, perhaps by Docker Swarm: stop the program that `ss -ltnp` shows"
     closed = [address for address, result in zip(peer_ports, facts.probes.split(), strict=False) if result != "open"]
-    if closed and facts.addresses and facts.peer_address and not facts.route_address:
-        family = "IPv6" if ":" in facts.peer_address else "IPv4"
+    if closed and facts.addresses and not facts.route_address and is_ip_address(closed[0].host):
+        family = "IPv6" if ":" in closed[0].host else "IPv4"
         yield (
             f"it has no {family} route to the manager at {closed[0]}: give it one, or create the swarm with an "
             "--advertise-addr that every node can reach"

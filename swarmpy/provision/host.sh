@@ -31,9 +31,10 @@ free_bytes() {
     df -Pk "$directory" | awk 'NR == 2 { printf "%.0f", $4 * 1024 }'
 }
 
-# resolve NAME: print the address of an interface or a host.
+# resolve NAME: print the address of an interface or a host. With only IPv6, glibc maps IPv4 addresses, to no use.
 resolve() {
-    { ip -o -4 address show dev "$1" | awk '{ print $4 }'; getent ahosts "$1"; } 2>/dev/null | sed -n '1s,[/ ].*,,p'
+    { ip -o -4 address show dev "$1" | awk '{ print $4 }'; getent ahosts "$1"; } 2>/dev/null |
+        sed -n '/^::ffff:/d; 1s,[/ ].*,,p'
 }
 
 # listening_ports -t|-u: print the TCP or UDP ports in use.

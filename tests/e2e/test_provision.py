@@ -10,7 +10,7 @@ from subprocess import DEVNULL, PIPE
 
 import pytest
 
-from scripts.cluster import Namespaces, blocking_until
+from scripts.cluster import Namespaces, blocking_until, internet
 from tests.support.servers import Server, make_archive
 from tests.support.sshd import Laptop, write_script
 
@@ -22,8 +22,8 @@ LAPTOP = 9
 class Site:
     """Three servers, and a user whose working directory has the release archive."""
 
-    def __init__(self, directory, stack):
-        self.network = stack.enter_context(closing(Namespaces()))
+    def __init__(self, directory, stack, network):
+        self.network = stack.enter_context(closing(network))
         self.laptop = Laptop(directory / "laptop")
         self.archive = make_archive(self.laptop.directory)
         self.servers = []
@@ -51,7 +51,7 @@ class Site:
 @pytest.fixture
 def site(tmp_path):
     with ExitStack() as stack:
-        yield Site(tmp_path, stack)
+        yield Site(tmp_path, stack, Namespaces())
 
 
 def is_blank(server):
@@ -205,3 +205,31 @@ def test_the_printed_script_adds_one_node(site):
     subprocess.run(command, env=site.laptop.environ, stdin=DEVNULL, check=True)
     assert second.path("/run/url").read_text() == f"{url}\n"
     assert [line.split()[:2] for line in site.nodes()] == [[one.name, one.address] for one in (first, second)]
+
+
+@pytest.mark.needs("mesh")
+def test_servers_behind_nat_at_different_sites_become_a_mesh(tmp_path):
+    """The first two servers have the same private address, and their public ones are on no interface."""
+    places = {
+        1: internet.Site(1, internet.Nat.ONE_TO_ONE),
+        2: internet.Site(2, internet.Nat.ONE_TO_ONE),
+        3: internet.Public(ipv4=False, ipv6=True),
+    }
+    with ExitStack() as stack:
+        site = Site(tmp_path, stack, internet.Internet(places))
+        first, second, ipv6_only = site.servers
+        output = site.cli("swarm", "init", "--host", first.login, "--mesh")
+        assert f"behind NAT; advertising {first.address}" in output
+        assert ("4788/udp" in output, "20000" in output) == (True, False)
+
+        second.run("ip address add 10.253.0.9/24 dev eth0")
+        output = site.cli("node", "add", second.login, ipv6_only.login, status=1)
+        assert f"{second.login}: its network 10.253.0.0/24 overlaps the swarm's mesh range" in output
+        assert f"{ipv6_only.login}: it has no IPv4 route to the manager" in output
+        second.run("ip address delete 10.253.0.9/24 dev eth0")
+
+        second.hide("wg")
+        write_script(second.programs / "apt-get", 'case "$*" in *wireguard-tools*) umount /usr/bin/wg ;; esac')
+        output = site.cli("node", "add", second.login)
+        assert (f"{second.login}: joined as a worker" in output, "Warning" in output) == (True, False)
+        assert site.cli("node", "ping", "--format", "{{.MTU}} {{.Status}}") == "1420 ok\n" * 2

@@ -13,7 +13,9 @@ from pathlib import Path
 
 from scripts.archive import write_launchers
 from scripts.cluster import Namespaces, blocking_until
+from scripts.cluster.internet import Internet
 from swarmpy import __version__
+from swarmpy.client.contexts import SshHost
 from swarmpy.provision.archive import Manifest, pack
 from tests.support.sshd import Laptop, generate_key, write_script
 
@@ -59,9 +61,9 @@ def make_archive(directory: Path, version: str = __version__) -> Path:
 
 
 class Server:
-    def __init__(self, directory: Path, network: Namespaces, number: int, laptop: Laptop) -> None:
+    def __init__(self, directory: Path, network: Namespaces | Internet, number: int, laptop: Laptop) -> None:
         self.name, self.address = f"server{number}", network.address(number)
-        self.login = f"root@{self.address}"
+        self.login = str(SshHost(self.address, "root"))
         self.programs = directory / "bin"
         (directory / "disk").mkdir(parents=True)
         write_script(self.programs / "systemctl", _SYSTEMCTL)

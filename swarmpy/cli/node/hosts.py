@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +11,7 @@ import click
 from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, TASK_PORTS, VXLAN_PORT
 from swarmpy.cli.batch import confirm
 from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.node.ping import explain_problems
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.mesh import MeshPhase
@@ -65,7 +66,12 @@ def add(
             return 0
 
         async def work(client: Client) -> tuple[dict[SshHost, SwarmError], Cluster]:
-            return await installer.add(client, logins, role), (await client.cluster.get()).cluster
+            cluster = (await client.cluster.get()).cluster
+            earlier = {node.id for node in await client.nodes.list()}
+            failures = await installer.add(client, logins, role)
+            if cluster.spec.mesh is not None:
+                await _warn_of_broken_pairs(session, client, earlier)
+            return failures, cluster
 
         failures, cluster = session.run(work)
     if manager:
@@ -151,6 +157,19 @@ def print_firewall_rules(session: Session, spec: ClusterSpec, *, is_converting: 
     session.echo("No firewall was changed. If there is one, it must allow:")
     for ports, peers in rules.items():
         session.echo(f"  {ports:<26}{peers}")
+
+
+async def _warn_of_broken_pairs(session: Session, client: Client, earlier: Set[str]) -> None:
+    """Test the pairs of the nodes that are not among `earlier`. To join the mesh, a node needed only one peer."""
+    try:
+        new = {node.id for node in await client.nodes.list()} - earlier
+        results = await client.ping.nodes(list(new) if len(new) == 1 else ()) if new else []
+    except SwarmError as error:
+        session.warn(f"Warning: the mesh was not tested ({error.message}): run `swarmpy node ping`")
+        return
+    if broken := [one for one in results if one.is_failure and not new.isdisjoint((one.source_id, one.target_id))]:
+        session.warn("Warning: not all nodes reach each other. Fix this, and check with `swarmpy node ping`:")
+        explain_problems(session, broken)
 
 
 def _change_context_hosts(session: Session, *, add: Sequence[SshHost] = (), remove: Sequence[SshHost] = ()) -> None:

@@ -63,7 +63,7 @@ def show_results(session: Session, results: Sequence[PingResult], *, format_: st
         session.warn(f"These are the worst {MAX_ROWS} of {len(results)} rows; --all shows every row.")
     if not results:
         session.warn("There is no other node to test.")
-    _explain(session, ordered)
+    explain_problems(session, ordered)
 
 
 def _badness(result: PingResult) -> tuple[bool, bool, int, float]:
@@ -86,7 +86,7 @@ def _row(result: PingResult) -> dict[str, Any]:
     }
 
 
-def _explain(session: Session, results: Sequence[PingResult]) -> None:
+def explain_problems(session: Session, results: Sequence[PingResult]) -> None:
     """Print the cause and the fix of the first problems, once for both directions of a pair."""
     problems: dict[tuple[frozenset[str], str], PingResult] = {}
     for one in sorted(results, key=lambda one: not one.is_failure):

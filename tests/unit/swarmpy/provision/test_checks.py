@@ -142,6 +142,6 @@ def test_mesh_problems(changes, first_problem, later_problem):
 
 
 def test_a_host_without_the_managers_address_family_is_not_sent_to_the_firewall():
-    facts = replace(DEBIAN, addresses="eth0=2001:db8::2", peer_address="203.0.113.1", probes="blocked blocked")
+    facts = replace(DEBIAN, addresses="eth0=2001:db8::2", probes="blocked blocked")
     (problem,) = checks.port_problems(facts, (), [Address("203.0.113.1", port) for port in (2377, 2378)])
     assert problem.startswith("it has no IPv4 route to the manager at 203.0.113.1:2377")
