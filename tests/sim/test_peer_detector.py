@@ -84,5 +84,9 @@ def test_peer_that_never_answers_is_dropped_only_if_no_firewall_can_be_the_cause
     assert outcome.probes < 90
 
 
+def test_round_trip_is_learned_from_a_retry_if_the_first_probe_is_lost() -> None:
+    assert simulate(Links(round_trip_s=lambda _: 0.7, is_cut=lambda _, now_s: now_s < 0.01), 10).drops == []
+
+
 def test_first_contact_may_take_two_seconds() -> None:
     assert simulate(Links(is_cut=lambda _, now_s: now_s < 2), 10).drops == []

@@ -19,7 +19,7 @@ Three rules keep a bad link from flapping:
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 STEP_S: Final = 0.025
@@ -50,7 +50,7 @@ class _Peer:
 
     Attributes:
         must_answer: silence is conclusive, because the peer has answered before or no firewall can be in the way.
-        probed_at_s: when attempt 0 was last sent. `retried_at_s` is the same for any attempt.
+        sent_at_s: when each attempt of the latest series was sent.
         silent_since_s: when the first unanswered probe of a silent peer was sent.
         tolerance_s: the time over which retries are spread, as of `tolerance_at_s`. It decays.
         returns_at_s: when the hold-down of a dropped peer ends or ended; None while the peer is silent.
@@ -59,14 +59,16 @@ class _Peer:
     must_answer: bool
     has_answered: bool = False
     round_trip_s: float = STEP_S
-    probed_at_s: float = 0.0
-    retried_at_s: float = 0.0
-    retries: int = 0
+    sent_at_s: list[float] = field(default_factory=list)
     silent_since_s: float | None = None
     tolerance_s: float = 0.0
     tolerance_at_s: float = 0.0
     hold_down_s: float = MIN_HOLD_DOWN_S
     returns_at_s: float | None = None
+
+    @property
+    def retries(self) -> int:
+        return len(self.sent_at_s) - 1
 
     def tolerance(self, now_s: float) -> float:
         if not self.has_answered:  # the round trip is unknown, and WireGuard may need a handshake
@@ -120,7 +122,7 @@ class FailureDetector:
             self._on_answer(node_id, attempt, due_s)
         if now_s - due_s > STALL_S:
             for peer in self._awaited.values():
-                peer.probed_at_s, peer.retries = now_s, 0
+                peer.sent_at_s = [now_s]
         probes = self._retry(now_s)
         if now_s >= self._next_round_s:
             probes += self._start_round(now_s)
@@ -130,14 +132,14 @@ class FailureDetector:
     def _on_answer(self, node_id: str, attempt: int, now_s: float) -> None:
         peer = self._peers[node_id]
         self._awaited.pop(node_id, None)
-        waited_s = now_s - peer.probed_at_s
         if peer.silent_since_s is not None:
             peer.learn_interruption(now_s - peer.silent_since_s, now_s)
             peer.silent_since_s = None
         elif peer.retries:
-            peer.learn_interruption(waited_s - peer.round_trip_s, now_s)
-        if attempt == 0:  # the estimate rises at once, and falls gradually
-            peer.round_trip_s = max(waited_s, (peer.round_trip_s + waited_s) / 2, STEP_S)
+            peer.learn_interruption(now_s - peer.sent_at_s[0] - peer.round_trip_s, now_s)
+        if attempt <= peer.retries:  # otherwise it was sent before a stall
+            sample_s = now_s - peer.sent_at_s[attempt]
+            peer.round_trip_s = max(sample_s, (peer.round_trip_s + sample_s) / 2, STEP_S)  # it falls only gradually
         peer.has_answered = peer.must_answer = True
         if node_id in self.unreachable:
             if peer.returns_at_s is None:
@@ -148,7 +150,7 @@ class FailureDetector:
     def _retry(self, now_s: float) -> list[Probe]:
         probes: list[Probe] = []
         for node_id, peer in list(self._awaited.items()):
-            waited_s = now_s - peer.retried_at_s
+            waited_s = now_s - peer.sent_at_s[-1]
             is_overdue = waited_s > 1.25 * peer.round_trip_s + STEP_S / 2
             if peer.retries == RETRIES:
                 if is_overdue:
@@ -156,14 +158,13 @@ class FailureDetector:
                 continue
             is_due = waited_s >= peer.tolerance(now_s) / RETRIES if peer.retries else is_overdue
             if is_due:
-                peer.retries += 1
-                peer.retried_at_s = now_s
+                peer.sent_at_s.append(now_s)
                 probes.append((node_id, peer.retries))
         return probes
 
     def _on_silence(self, node_id: str, peer: _Peer, now_s: float) -> None:
         del self._awaited[node_id]
-        peer.silent_since_s = peer.probed_at_s
+        peer.silent_since_s = peer.sent_at_s[0]
         if peer.must_answer and node_id not in self.unreachable:
             self.unreachable |= {node_id}
             is_flapping = peer.returns_at_s is not None and now_s - peer.returns_at_s < STABLE_AFTER_S
@@ -178,9 +179,8 @@ class FailureDetector:
                 if node_id in self._awaited:
                     continue
                 self._awaited[node_id] = peer
-            elif now_s - peer.retried_at_s < SILENT_INTERVAL_S:
+            elif now_s - peer.sent_at_s[-1] < SILENT_INTERVAL_S:
                 continue
-            peer.probed_at_s = peer.retried_at_s = now_s
-            peer.retries = 0
+            peer.sent_at_s = [now_s]
             probes.append((node_id, 0))
         return probes
