@@ -78,6 +78,7 @@ from swarmpy.manager.membership.level_guard import FeatureLevelGuard
 from swarmpy.manager.membership.loop import MembershipReconciler
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY, RaftMemberRecord, load_or_join
 from swarmpy.manager.mesh.admission_loop import MeshAdmitter
+from swarmpy.manager.mesh.conversion_loop import MeshConverter
 from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
@@ -378,6 +379,9 @@ class Manager:
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
                 AuxiliaryLoop.MESH: lambda: MeshAdmitter(store),
+                AuxiliaryLoop.MESH_CONVERSION: lambda: MeshConverter(
+                    store, self._raft, clock, partial(self._pinger.failures, on_mesh=True)
+                ),
                 AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
                 AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
                 AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,

@@ -14,7 +14,7 @@ until they are on the mesh. All progress is stored, so a new leader continues, a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,6 +25,7 @@ from swarmpy.manager.store.tables import NODES, UPGRADES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.mesh import MeshPhase, MeshStatus, NodeMesh
 from swarmpy.model.node import Node
+from swarmpy.model.ping import PingResult
 from swarmpy.model.reboot import NodeReboot, RebootStep
 from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import UPGRADE_ID
@@ -61,6 +62,14 @@ def unprepared(view: StoreView) -> Iterator[str]:
 def identities(view: StoreView) -> dict[str, tuple[str, str]]:
     """Return the mesh address and key of each node that is up, by id. A test of pairs holds only for these."""
     return {node.id: (node.mesh.address, node.mesh.public_key) for node in live_nodes(view) if node.mesh is not None}
+
+
+def pair_problems(failures: Iterable[PingResult]) -> list[str]:
+    """Return one message for each broken pair, even if it fails in both directions."""
+    by_pair: dict[frozenset[str], str] = {}
+    for one in failures:
+        by_pair.setdefault(frozenset((one.source_id, one.target_id)), f"{one.cause}: {one.fix}")
+    return list(by_pair.values())
 
 
 def bounded_problems(problems: Collection[str]) -> tuple[str, ...]:

@@ -18,8 +18,10 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
+from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.mesh import MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.node import Node
+from swarmpy.model.ping import PingResult
 
 _log: Final = structlog.get_logger()
 
@@ -29,18 +31,15 @@ GRACE_S: Final = 20.0
 """How long nodes may take to set up their devices and find each other's endpoints before that is a problem."""
 RETRY_INTERVAL_S: Final = 15.0
 
+PairTest = Callable[[Sequence[Node], ClusterSpec], Awaitable[Sequence[PingResult]]]
+"""Tests the mesh between all pairs of these nodes, and returns the failures."""
+
 
 class MeshConverter:
-    """Converts a swarm to the mesh.
+    """Converts a swarm to the mesh."""
 
-    Args:
-        broken_pairs: tests the mesh between the nodes with these ids, and returns a message for each broken pair.
-    """
-
-    def __init__(
-        self, store: Store, raft: RaftGroup, clock: Clock, broken_pairs: Callable[[Sequence[str]], Awaitable[list[str]]]
-    ) -> None:
-        self._store, self._raft, self._clock, self._broken_pairs = store, raft, clock, broken_pairs
+    def __init__(self, store: Store, raft: RaftGroup, clock: Clock, test_pairs: PairTest) -> None:
+        self._store, self._raft, self._clock, self._test_pairs = store, raft, clock, test_pairs
         self._reported: tuple[MeshSpec | None, tuple[str, ...]] = None, ()
         self._requested_at_s = self._blocked_at_s = 0.0
 
@@ -70,7 +69,7 @@ class MeshConverter:
         if problems := list(conversion.blockers(view)):
             self._blocked_at_s = self._clock.monotonic()
             due_s, retry_s = self._requested_at_s + REPORT_DELAY_S, POLL_INTERVAL_S
-        elif problems := list(conversion.unprepared(view)) or await self._broken_pairs(list(tested)):
+        elif problems := list(conversion.unprepared(view)) or await self._broken_pairs(view):
             due_s, retry_s = self._blocked_at_s + GRACE_S, RETRY_INTERVAL_S
         else:
             await self._store.update(partial(_start_switching, spec, tested))
@@ -81,6 +80,9 @@ class MeshConverter:
         if shown != stored:
             await self._store.update(partial(_report, spec, shown))
         return retry_s if is_due else POLL_INTERVAL_S
+
+    async def _broken_pairs(self, view: StoreView) -> list[str]:
+        return conversion.pair_problems(await self._test_pairs(conversion.live_nodes(view), get_cluster(view).spec))
 
     def _plan(self, view: StoreView) -> Node | MeshStatus | None:
         return conversion.next_change(view, self._raft.status(), self._clock.now())

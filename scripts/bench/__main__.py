@@ -56,6 +56,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
     "install": {"sshd": "openssh-server"},
     "lost_worker": {"nginx": "nginx-light", "haproxy": "haproxy"},
+    "mesh_conversion": {"nginx": "nginx-light", "haproxy": "haproxy", "wg": "wireguard-tools"},
     "lossy_links": {"nft": "nftables"},
     "move": {"busybox": "busybox-static", "rsync": "rsync"},
     "overlay": {"wrk": "wrk", "nginx": "nginx-light", "curl": "curl"},

@@ -28,6 +28,8 @@ RESOURCE_PREFIX: Final = "resource:"
 LATEST: Final = ":latest"
 """An optional suffix of a driver name, which is ignored."""
 
+_RELEASES_WITHOUT_MESH: Final = ("0.1.", "0.2.", "0.3.")
+
 
 class Capability(enum.StrEnum):
     """A feature that a node supports. Tasks are scheduled only on nodes with all the capabilities they need.
@@ -222,9 +224,12 @@ class Node(Model, frozen=True):
             return self.mesh.problem
         if self.description.mesh is not None and self.description.mesh.problem:
             return self.description.mesh.problem
-        if self.description.hostname and Capability.MESH not in self.description.capabilities:
-            return f"its release ({self.description.engine_version or 'unknown'}) has no mesh: upgrade it"
-        return ""
+        if not self.description.hostname or Capability.MESH in self.description.capabilities:
+            return ""
+        if self.description.engine_version.startswith(_RELEASES_WITHOUT_MESH):
+            return f"its release ({self.description.engine_version}) has no mesh: upgrade it"
+        # Its report was not stored, because it connected before all managers were upgraded.
+        return "it cannot run WireGuard: install the package wireguard-tools, and see `swarmpy info` there"
 
     @property
     def mesh_text(self) -> str:

@@ -17,6 +17,7 @@ from swarmpy.model.issues import Condition
 from swarmpy.model.mesh import MeshDriver, MeshImpact, MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import Capability, Node, NodeSpec
+from swarmpy.model.ping import PingResult, PingStatus
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.spec import Placement, ServiceMode
 from swarmpy.model.states import ModeKind, NodeState
@@ -96,12 +97,17 @@ async def test_conversion_replaces_every_task_while_services_keep_their_data_and
 async def test_a_broken_pair_stops_the_conversion_before_any_task_is_touched(world: Shop) -> None:
     await world.make_managers(MANAGER)
     await world.change(NODES, MANAGER, manager=replace(world.cluster.node(MANAGER).manager, leader=True))
-    before, world.cluster.broken_pairs = all_tasks(world), ["w1 cannot reach w2"]
+    before = all_tasks(world)
+    world.cluster.broken_pairs = [
+        PingResult(one, one, PingStatus.UNREACHABLE, other, other, cause="no answer", fix="open the port")
+        for one, other in (("w1", "w2"), ("w2", "w1"))
+    ]
     await start(world)
     await world.cluster.wait(GRACE_S / 2)
     assert stored(world).mesh_status.problems == ()
     await world.cluster.wait(GRACE_S)
-    assert stored(world).mesh_status.problems == ("w1 cannot reach w2",) and all_tasks(world) == before
+    assert stored(world).mesh_status.problems == ("no answer: open the port",)
+    assert all_tasks(world) == before
     assert await world.conditions() == {Condition.MESH_CONVERSION_STUCK}
 
     await start(world, address_range="10.99.0.0/24", port=5000)

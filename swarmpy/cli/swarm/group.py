@@ -27,7 +27,7 @@ from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
 from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, USER_PORT_FLAGS, apply_edge_flags, apply_user_port_flags
 from swarmpy.cli.swarm.log_flags import LOG_FLAGS, apply_log_flags, log_settings_warnings
-from swarmpy.cli.swarm.mesh import MESH_FLAGS, requested_mesh
+from swarmpy.cli.swarm.mesh import MESH_FLAGS, convert, requested_mesh
 from swarmpy.cli.swarm.restore import restore
 from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
@@ -87,6 +87,7 @@ INIT_FLAGS: Final = (
         "Recover from a permanent loss of quorum: keep this manager's state and make it the only manager",
     ),
 )
+UPDATE_FLAGS: Final = (*SETTINGS_FLAGS, *MESH_FLAGS)
 JOIN_FLAGS: Final = (
     *ADDRESS_FLAGS,
     Flag("token", "TOKEN", "Worker or manager join token"),
@@ -270,16 +271,27 @@ for _command in (adopt, ca, restore, snapshot, status, unlock, unlock_key, upgra
 
 
 @swarm.command()
-@add_flags(SETTINGS_FLAGS)
+@add_flags(UPDATE_FLAGS)
+@click.option("-d", "--detach", is_flag=True, help="With --mesh: exit immediately instead of following the progress.")
+@click.option("--force", is_flag=True, help="With --mesh: stop members of a service even while others are missing.")
+@click.option("-y", "--yes", is_flag=True, help="With --mesh: do not prompt for confirmation.")
 @unsupported_flags("external-ca=")
 @click.pass_obj
-def update(session: Session, /, **values: Any) -> None:
-    """Update the swarm's settings."""
-    flags = FlagValues(values, SETTINGS_FLAGS)
+def update(session: Session, /, detach: bool, force: bool, yes: bool, **values: Any) -> int:
+    """Update the swarm's settings.
+
+    --mesh converts the swarm node by node. It lists the tasks that will be replaced, and asks first. The managers run
+    the conversion, so it continues if this command is interrupted.
+    """
+    flags, mesh_names = FlagValues(values, UPDATE_FLAGS), tuple(flag.name for flag in MESH_FLAGS)
     if not flags.any_except():
-        raise usage_error(
-            f"nothing to update: specify one of {_format_flag_names(flag.name for flag in SETTINGS_FLAGS)}"
-        )
+        raise usage_error(f"nothing to update: specify one of {_format_flag_names(flag.name for flag in UPDATE_FLAGS)}")
+    if flags.any(*mesh_names):
+        if flags.any_except(ignoring=mesh_names):
+            raise usage_error("--mesh cannot be combined with other settings: change those in a command of their own")
+        return convert(session, flags, asks=not yes, detach=detach, force=force)
+    if detach or force or yes:
+        raise usage_error("--detach, --force and --yes need --mesh")
 
     async def work(client: Client) -> str:
         cluster = (await client.cluster.get()).cluster
@@ -296,6 +308,7 @@ def update(session: Session, /, **values: Any) -> None:
     session.echo("Swarm updated.")
     if new_key:
         show_unlock_key(session, new_key)
+    return 0
 
 
 def _format_flag_names(names: Iterable[str]) -> str:
@@ -318,7 +331,7 @@ def _apply_settings(spec: ClusterSpec, flags: FlagValues) -> ClusterSpec:
         "logs": apply_log_flags(spec.logs, flags),
         "edge": apply_edge_flags(spec.edge, flags),
         "access": apply_user_port_flags(spec.access, flags),
-        "mesh": requested_mesh(flags, spec.mesh),
+        "mesh": requested_mesh(flags),
     }
     return msgspec.structs.replace(spec, **{k: v for k, v in values.items() if v is not None})
 

@@ -39,10 +39,11 @@ from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.manager.transfers.loop import TransferRunner
 from swarmpy.manager.transfers.sources import MoveSource, UploadedSource
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
+from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.endpoints import Backend, TargetPort, backends_for
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.ping import PingResult
 from swarmpy.model.route_status import RouteListing
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeRole
@@ -72,7 +73,7 @@ class SimulatedCluster:
         self._api_store = GuardedStore(store, (check_roles, check_changes), ())
         self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
         self.raft, self._observer = FakeGroup(), observer
-        self.broken_pairs: list[str] = []
+        self.broken_pairs: list[PingResult] = []
         self._term: list[asyncio.Task] = []
 
     async def elect_leader(self) -> None:
@@ -122,7 +123,7 @@ class SimulatedCluster:
         self._term.append(self._group.create_task(worker.connect(self._sessions)))
         return worker
 
-    async def _test_pairs(self, node_ids: Sequence[str]) -> list[str]:
+    async def _test_pairs(self, nodes: Sequence[Node], spec: ClusterSpec) -> list[PingResult]:
         return self.broken_pairs
 
     async def _order_reboot(self, node_id: str, boot_id: str) -> str:
