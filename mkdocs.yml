@@ -45,6 +45,7 @@ nav:
           - ports.md
           - https.md
           - networks.md
+          - mesh.md
       - Data:
           - volumes.md
           - moving-volumes.md
