@@ -321,8 +321,7 @@ class ClusterComponents:
         mesh = self._runtime.mesh
         while True:
             await mesh.wait_for_check()
-            # A worker that is about to restart leaves that to its successor.
-            if mesh.report != self._reported_mesh and self.session.connected_to and not mesh.next_data_addr:
+            if mesh.report != self._reported_mesh and self.session.connected_to:
                 self._reported_mesh = mesh.report
                 self.session.resend_description("the node's mesh status has changed")
 

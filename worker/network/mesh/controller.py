@@ -27,6 +27,7 @@ from swarmpy.files import make_directory
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
 from swarmpy.worker.machine.host import NodeEnvironment
+from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh import support
 from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.mesh.state import MeshFiles, MeshState
@@ -80,6 +81,7 @@ class MeshController:
         self._failing_since_s: float | None = None
         self._waiting_since_s: float | None = None
         self._is_ready = False
+        self._switch_problem = ""
         self._lock = asyncio.Lock()
         self._wake = asyncio.Event()
         self._checked = asyncio.Condition()
@@ -113,7 +115,8 @@ class MeshController:
     def problem(self) -> str:
         """What keeps the node off its swarm's mesh, or the mesh from working, with the fix; empty if nothing does."""
         config = self._state.config
-        return "" if config is None else self._status.problem or config.refused.get(self._state.node_id, "")
+        refusal = "" if config is None else config.refused.get(self._state.node_id, "")
+        return self._status.problem or self._switch_problem or refusal
 
     def reset(self, on_applied: Callable[[], None]) -> None:
         self.applied = 0
@@ -206,7 +209,7 @@ class MeshController:
                 self._failing_since_s = None
                 self._status = replace(self._status, problem="")
             self.is_capable = not unsupported
-            report = replace(self._status, problem=unsupported or self._status.problem)
+            report = replace(self._status, problem=unsupported or self._status.problem or self._switch_problem)
             self.report = None if report == MeshReport() else report
         async with self._checked:
             self._checked.notify_all()
@@ -264,15 +267,15 @@ class MeshController:
 
         The key is left out until the check has passed, because the managers admit any node that reports one.
         """
-        from swarmpy.worker.network.mesh import underlay
+        from swarmpy.worker.network.mesh import endpoint_choice, underlay
 
         node_env = self._node_env
         if not node_env.is_on_mesh and (problem := await asyncio.to_thread(self._conflict, config)):
             raise precondition(problem)
         # The advertised host is the public address of a manager behind 1:1 NAT. It defaults to `--addr`.
         advertised = "" if self._advertised_host == node_env.addr else self._advertised_host
-        external = (self._configured_endpoint, advertised)
-        endpoints = underlay.own_endpoints(node_env.public_addr, external, config.address_range)
+        hosts = dict.fromkeys((self._configured_endpoint, *underlay.local_addresses(node_env.public_addr), advertised))
+        endpoints = tuple(host for host in hosts if endpoint_choice.is_usable_endpoint(host, config.address_range))
         self._status = replace(
             self._status,
             public_key=tunnel.public_key,
@@ -282,7 +285,9 @@ class MeshController:
         )
 
     def _conflict(self, config: MeshConfig) -> str:
-        overlap = support.range_problem(config.address_range, support.local_ranges(self._node_env))
+        from swarmpy.worker.network.mesh import underlay
+
+        overlap = underlay.range_problem(config.address_range, names.mesh(self._key))
         return overlap or ("" if self._marker.exists() else support.port_problem(config.port))
 
     def _may_use_address(self, config: MeshConfig, own: MeshPeer, tunnel: MeshTunnel) -> bool:
@@ -326,13 +331,17 @@ class MeshController:
 
     async def _switch_data_address(self) -> None:
         """Have swarmpyd restart this process and the data plane, if they must use another data address."""
-        if not self.next_data_addr:
+        address, failed_before, self._switch_problem = self.next_data_addr, self._switch_problem, ""
+        if not address:
             return
-        _log.info("data_address_switching", to=self.next_data_addr)
         try:
             await self._call_supervisor("set_mesh_addr", address=self._state.data_address or None)
         except SwarmError as error:
-            _log.warning("data_address_switch_failed", error=error.message)
+            self._switch_problem = f"cannot change the data address to {address}: {error.message}"
+            if not failed_before:
+                _log.warning("data_address_switch_failed", error=error.message)
+        else:
+            _log.info("data_address_switching", to=address)
 
     async def _call_supervisor(self, op: str, **fields: object) -> None:
         supervisor = AsyncSupervisorClient(socket_path(self._node_env.state_dir))

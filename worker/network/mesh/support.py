@@ -14,7 +14,7 @@ from swarmpy.daemon.containerd import which
 from swarmpy.errors import precondition
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.mesh import MeshDriver
-from swarmpy.model.validate.mesh import find_overlap, with_initial_mesh_range
+from swarmpy.model.validate.mesh import with_initial_mesh_range
 from swarmpy.worker.machine import routes
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.network.link.names import COMMON_PREFIX
@@ -64,21 +64,7 @@ def with_checked_mesh(spec: ClusterSpec, node_env: NodeEnvironment) -> ClusterSp
         return spec
     if problem := mesh_unsupported_reason(node_env.public_addr) or port_problem(spec.mesh.port):
         raise precondition(problem)
-    return with_initial_mesh_range(spec, local_ranges(node_env))
-
-
-def local_ranges(node_env: NodeEnvironment) -> tuple[str, ...]:
-    """Return this node's addresses and the subnets that the machine has routes to, which a mesh must not overlap."""
-    return (*routes.routed_subnets(COMMON_PREFIX), node_env.addr, node_env.public_addr)
-
-
-def range_problem(address_range: str, local: tuple[str, ...]) -> str:
-    if overlap := find_overlap(address_range, {text: text for text in local}):
-        return (
-            f"the mesh range {address_range} overlaps {overlap} on this machine: move that network to another "
-            "subnet, or use a mesh with another --mesh-range"
-        )
-    return ""
+    return with_initial_mesh_range(spec, (*routes.routed_subnets(COMMON_PREFIX), node_env.addr, node_env.public_addr))
 
 
 def port_problem(port: int) -> str:

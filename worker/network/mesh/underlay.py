@@ -1,36 +1,32 @@
-"""The machine's side of the mesh: the addresses at which other nodes may reach it, and their links' MTU."""
+"""The machine's side of the mesh: the addresses at which other nodes may reach it, their links' MTU, and its routes."""
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Sequence
-from ipaddress import IPv4Address, IPv6Address
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon.node_address import address_family, default_source
 from swarmpy.worker.machine.interfaces import is_local_address
+from swarmpy.worker.machine.routes import MESH_GUARD_METRIC
 from swarmpy.worker.network.link import messages, mtu
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
-from swarmpy.worker.network.mesh.endpoint_choice import is_usable_endpoint
 
 _IPV6_ADDRESSES: Final = Path("/proc/net/if_inet6")
 
 
-def own_endpoints(public_addr: str, external: Sequence[str], address_range: str) -> tuple[str, ...]:
-    """Return this node's endpoint candidates, best first.
+def local_addresses(public_addr: str) -> list[str]:
+    """Return the machine's addresses that may serve as endpoints, best first.
 
-    The source address of each default route is added if `public_addr` is of the other family, so that peers with only
-    that family can be reached, or if the machine has lost `public_addr`.
-
-    Args:
-        public_addr: swarmpyd's `--data-addr`.
-        external: configured hosts, which need not be on this machine. Names are skipped.
+    These are swarmpyd's `--data-addr`, and the source address of the other family's default route, for peers that have
+    only that family. If the machine has lost `--data-addr`, a default route's source address replaces it too.
     """
     local = [public_addr] if is_local_address(public_addr) else []
     families = {address_family(address) for address in local}
-    local += [default_source(family) for family in (socket.AF_INET, socket.AF_INET6) if family not in families]
-    return tuple(host for host in dict.fromkeys((*external, *local)) if is_usable_endpoint(host, address_range))
+    others = (default_source(family) for family in (socket.AF_INET, socket.AF_INET6) if family not in families)
+    return [*local, *filter(None, others)]
 
 
 def underlay_mtu(endpoints: Sequence[str]) -> int:
@@ -45,6 +41,35 @@ def underlay_mtu(endpoints: Sequence[str]) -> int:
         names = {socket.if_indextoname(index) for index, address in addresses if str(address) in endpoints}
         links = filter(None, map(sock.get, names))
         return min((messages.read_link(link).mtu for link in links), default=mtu.ETHERNET)
+
+
+def range_problem(address_range: str, device: str) -> str:
+    """Return why the mesh's range cannot be routed to its device on this machine, with the fix; empty if it can.
+
+    Raises:
+        SwarmError: the kernel does not respond.
+    """
+    with RtnetlinkSocket() as sock:
+        own_index = sock.find(device) or None
+        routes = filter(None, map(messages.read_route, sock.dump(messages.dump(messages.GET_ROUTE))))
+    others = (route for route in routes if route.index != own_index and route.metric != MESH_GUARD_METRIC)
+    if (overlap := find_conflict(IPv4Network(address_range), others)) is None:
+        return ""
+    return (
+        f"the mesh range {address_range} overlaps {overlap} on this machine: move that network to another subnet, or "
+        "use a mesh with another --mesh-range"
+    )
+
+
+def find_conflict(mesh: IPv4Network, routes: Iterable[messages.Route]) -> IPv4Network | None:
+    """Return a network that would hide a part of the mesh, or a directly connected one that the mesh would hide.
+
+    A wider route through a gateway, such as a provider's 10.0.0.0/8, is no conflict: it is like a default route.
+    """
+    for route in routes:
+        if route.destination.subnet_of(mesh) or (route.near and route.destination.overlaps(mesh)):
+            return route.destination
+    return None
 
 
 def _ipv6_addresses() -> list[tuple[int, IPv4Address | IPv6Address]]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.addresses import Address
 from swarmpy.api.v1 import node_pb2 as pb
@@ -24,7 +25,9 @@ from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.bootstrap import MAX_FRAME_BYTES, read_frame
 from swarmpy.security.identity import Identity
@@ -95,6 +98,22 @@ async def refusal(address: Address, token: str, *, deadline_s: float = 10.0) -> 
     with pytest.raises(SwarmError) as raised:
         await join(address, token, deadline_s=deadline_s)
     return raised.value
+
+
+async def test_only_a_swarm_with_a_mesh_refuses_a_node_that_cannot_take_part() -> None:
+    async with open_door() as door:
+        join_without_wg = partial(
+            request_join, door.address, door.worker_token, hostname="w1", availability=Availability.ACTIVE
+        )
+        assert not (await join_without_wg(request_id="a", mesh_problem="install wg")).is_mesh_required
+        cluster = get_cluster(door.store.view())
+        with_mesh = replace(cluster, spec=replace(cluster.spec, mesh=MeshSpec("10.253.0.0/20")))
+        await door.store.update(lambda tx: tx.update(CLUSTERS, with_mesh))
+        before = list(door.store.view().all(NODES))
+        with pytest.raises(SwarmError, match="cannot join the swarm's mesh: install wg"):
+            await join_without_wg(request_id="b", mesh_problem="install wg")
+        assert list(door.store.view().all(NODES)) == before
+        assert (await join(door.address, door.worker_token)).is_mesh_required
 
 
 async def test_the_worker_token_admits_a_worker() -> None:

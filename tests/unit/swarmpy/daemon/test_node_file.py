@@ -86,6 +86,8 @@ def test_all_settings_are_parsed(tmp_path: Path) -> None:
         ("[network]\naddress-pools = ['10.99.0.1/16']", "must be a list of IPv4 networks"),
         ("[network]\ndata-path-port = 443", "must be a port from 1024 to 19999, not 443"),
         ("[network]\ndata-path-port = '7789'", "must be a port from 1024 to 19999, not '7789'"),
+        ("[network]\nmesh-endpoint = '203.0.113.7:4788'", "must be an IP address without a port"),
+        ("[network]\nmesh-endpoint = '0.0.0.0'", "cannot be reached from other machines"),
         ("[containers]\nprivileged = true", "key 'privileged'; the valid keys are allow-privileged, allow-devices"),
         ("[containers]\nruntimes = 'nvidia'", r"\[containers.runtimes\] must map names to programs"),
         ("[containers]\nallow-privileged = 'yes'", "must be true or false"),

@@ -1,0 +1,26 @@
+"""Tests of the check of the mesh's range against the machine's routes."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Network
+
+import pytest
+
+from swarmpy.worker.network.link.messages import Route
+from swarmpy.worker.network.mesh.underlay import find_conflict
+
+
+@pytest.mark.parametrize(
+    ("destination", "is_connected", "conflicts"),
+    [
+        ("0.0.0.0/0", False, False),
+        ("10.0.0.0/8", False, False),
+        ("10.0.0.0/8", True, True),
+        ("10.253.0.0/20", False, True),
+        ("10.253.1.7/32", False, True),
+        ("10.253.16.0/24", True, False),
+    ],
+)
+def test_only_routes_that_hide_or_are_hidden_conflict(destination: str, is_connected: bool, conflicts: bool) -> None:
+    route = Route(IPv4Network(destination), 2, near=is_connected)
+    assert find_conflict(IPv4Network("10.253.0.0/20"), [route]) == (route.destination if conflicts else None)
