@@ -58,7 +58,9 @@ async def test_connections_avoid_an_unreachable_node_and_established_ones_surviv
         with connect(inside, address(remote, network), 80, timeout_s=TIMEOUT_S) as established:
             swarm.hosts.unplug(swarm.nodes.index(far) + 1)
             try:
-                found = await asyncio.gather(*map(servers, paths.values()))
+                direct = asyncio.to_thread(get, inside, address(remote, network), 80)
+                error, *found = await asyncio.gather(direct, *map(servers, paths.values()), return_exceptions=True)
+                assert isinstance(error, ConnectionAbortedError), "the client can try its next address"
                 assert dict(zip(paths, found, strict=True)) == {path: {local_name} for path in paths}
                 assert swarm.resolve(client, "tasks.web")[1] == {address(local, network)}
                 assert len(swarm.resolve(local, "tasks.web")[1]) == 2, "a member still finds its peers"

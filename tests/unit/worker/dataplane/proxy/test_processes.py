@@ -147,6 +147,22 @@ async def test_withdrawn_task_is_busy_until_no_process_has_connections() -> None
         await until(lambda: n.said_busy == frozenset())
 
 
+async def test_requests_to_an_unreachable_task_are_resent_in_every_process() -> None:
+    async def never_respond(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
+        await reader.read()
+
+    async with node(1, ServicePort(TARGET, app_protocol=AppProtocol.HTTP)) as n:
+        n.ready([await n.peers.start("old", never_respond)])
+        streams = [await n.open(), await n.open()]
+        for _, writer in streams:
+            writer.write(GET)
+        await until(lambda: n.peers.connections() == 2)
+        n.ready([await n.peers.start("new", named_backend(b"new"))])
+        n.balancers.resend_requests(frozenset({"old"}))
+        for reader, _ in streams:
+            assert (await read_response(reader)).body.startswith(b"new")
+
+
 async def test_connections_of_a_removed_service_continue() -> None:
     async with node(1) as n:
         n.ready([await n.task("a")])
