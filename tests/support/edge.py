@@ -25,6 +25,7 @@ from swarmpy.model.endpoints import Backend, EndpointsUpdate, HostPort, ServiceE
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.edge.controller import EdgeController
+from swarmpy.worker.edge.plan import Source
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi
 from tests.support.ports import free_port
@@ -162,10 +163,17 @@ class EdgeRig:
         self._running = asyncio.create_task(self.controller.run())
 
     def _new_controller(self) -> EdgeController:
-        process = HaproxyProcess(self.directory, [LOCALHOST], self._data_addr, self.sync)
+        process = HaproxyProcess(self.directory, [LOCALHOST], self.sync)
         api, state_path = RuntimeApi(process.admin_socket), self.directory / "routes"
         controller = EdgeController(
-            process, api, state_path, lambda: self.saved_endpoints, lambda: None, self.clock, self.woken.append
+            process,
+            api,
+            state_path,
+            lambda: self.saved_endpoints,
+            lambda: None,
+            self.clock,
+            self.woken.append,
+            lambda: Source(self._data_addr),
         )
         controller.reset(lambda: None)
         return controller

@@ -105,13 +105,10 @@ def backend_names(slot: int) -> tuple[str, str]:
     return f"http{slot}", f"grpc{slot}"
 
 
-def render_config(
-    listeners: Sequence[Listener], *, source: str, max_open_files: int, user: tuple[int, int] | None
-) -> str:
+def render_config(listeners: Sequence[Listener], *, max_open_files: int, user: tuple[int, int] | None) -> str:
     """Return the configuration. Its paths are relative to HAProxy's working directory.
 
     Args:
-        source: the address from which HAProxy connects to tasks.
         user: the user and group ID to switch to, in a chroot, once the ports are bound.
     """
     connections = min(MAX_CONNECTIONS, (max_open_files - _RESERVED_FILES) // 3)
@@ -135,7 +132,6 @@ def render_config(
         cookie=STICKY_COOKIE,
         script=SCRIPT_FILE,
         script_checksum=binascii.crc32(render_script(is_jailed=user is not None).encode()),
-        source=source,
     )
     return text + "".join(
         "\n    ".join((f"backend {name} from tasks", *settings, _USE_PINNED_SERVER)) + "\n"

@@ -22,7 +22,7 @@ from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.maps import build_table
-from swarmpy.worker.edge.plan import Contents, Server, desired_contents, plan_commands
+from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
@@ -53,6 +53,7 @@ class EdgeController:
         state_path: the file for the routes and certificates.
         saved_endpoints: returns the last endpoints on disk, for a start without managers.
         on_client_waiting: called with the ID of a service that scales to zero, every second while requests wait for it.
+        source: returns the source address for new servers.
     """
 
     def __init__(
@@ -64,7 +65,9 @@ class EdgeController:
         on_status: Callable[[], None],
         clock: Clock,
         on_client_waiting: Callable[[str], None],
+        source: Callable[[], Source],
     ) -> None:
+        self._source = source
         self._process, self._api, self._clock = process, api, clock
         self._state_path = state_path
         self._saved_endpoints = saved_endpoints
@@ -281,7 +284,7 @@ class EdgeController:
             scaling_to_zero = {key for key, service in endpoints.services.items() if service.scales_to_zero}
             desired = desired_contents(table, endpoints.backends, current, scaling_to_zero, self._unresponsive)
             await self._sync_certificates(state)  # first, because the maps make the health check pass
-            await self._api.execute(plan_commands(current, desired))
+            await self._api.execute(plan_commands(current, desired, self._source()))
             if avoided := _newly_avoided(current, desired, endpoints):
                 await retry_stalled_requests(self._api, avoided)
             current, self._loaded = desired, state

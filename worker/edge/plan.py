@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from ipaddress import IPv4Network, ip_address
 from typing import Final, NamedTuple
 
 from swarmpy.model.endpoints import Backend, TargetPort, backends_for
@@ -63,6 +64,22 @@ class Server(NamedTuple):
         slot = int(backend[4:])
         grpc, tls = backend == backend_names(slot)[True], port.endswith(_TLS_MARK)
         return cls(slot, grpc, route_id, service_id, task_id, address, int(port.removesuffix(_TLS_MARK)), tls)
+
+
+class Source(NamedTuple):
+    """The address from which HAProxy connects to tasks: the node's data address, or the kernel's choice in the mesh.
+
+    A server keeps its source. With this rule that stays right when the node switches to the mesh, so HAProxy need not
+    be restarted then.
+    """
+
+    data_addr: str
+    mesh_range: IPv4Network | None = None
+
+    def options_for(self, server: Server) -> Command:
+        if self.mesh_range is not None and ip_address(server.address) in self.mesh_range:
+            return ()
+        return ("source", f"{self.data_addr}:0")  # HAProxy takes what follows the last colon for a port, in IPv6 too
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +155,7 @@ def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:
     return slots | dict(zip((route_id for route_id in table.routes if route_id not in slots), free, strict=False))
 
 
-def plan_commands(current: Contents, desired: Contents) -> Iterator[Command]:
+def plan_commands(current: Contents, desired: Contents, source: Source) -> Iterator[Command]:
     """Yield the commands that turn `current` into `desired`, in an order that fails no request in between."""
     slots_in_use = set(desired.maps["slots"].values())
     for route_id, slot in current.maps["slots"].items():
@@ -147,7 +164,8 @@ def plan_commands(current: Contents, desired: Contents) -> Iterator[Command]:
     yield from _put_entries("latency", current.maps["latency"], desired.maps["latency"])
     for server in desired.servers:
         if server not in current.servers:
-            yield ("add", "server", server.path, f"{server.address}:{server.port}", *server.options)
+            target = f"{server.address}:{server.port}"
+            yield ("add", "server", server.path, target, *server.options, *source.options_for(server))
     # Before a server is enabled and hands out its cookie.
     yield from _put_entries("sticky", current.maps["sticky"], desired.maps["sticky"])
     # Raise weights before enabling and lower them after disabling, so that a canary never exceeds a small share.

@@ -84,12 +84,9 @@ class HaproxyProcess:
         sync: has swarmpyd start, restart or stop HAProxy to match the file.
     """
 
-    def __init__(
-        self, state_dir: Path, addresses: Sequence[str], data_addr: str, sync: Callable[[], Awaitable[None]]
-    ) -> None:
+    def __init__(self, state_dir: Path, addresses: Sequence[str], sync: Callable[[], Awaitable[None]]) -> None:
         self._sync = sync
         self._addresses = addresses
-        self._data_addr = data_addr
         self._config_path = state_dir / "run" / haproxy.CONFIG
         self._directory = self._config_path.parent
         self._user = _find_user()
@@ -153,7 +150,6 @@ class HaproxyProcess:
         files[_LISTENERS_FILE] = msgspec.json.encode(listeners).decode()
         files[self._config_path.name] = config.render_config(
             listeners,
-            source=self._data_addr,
             max_open_files=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
             user=self._user,
         )

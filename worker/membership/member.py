@@ -126,7 +126,7 @@ class ClusterComponents:
             self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing
         )
         self.edge = RouteUpdateForwarder(
-            node_env, self.endpoints, self._report_edge, clock, self.machine.haproxy_problem
+            node_env, self.endpoints, self._report_edge, clock, self.machine.haproxy_problem, runtime.mesh
         )
         if runtime.networks is not None:
             runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from swarmpy.worker.edge.controller import EdgeController
     from swarmpy.worker.edge.process import HaproxyProcess
     from swarmpy.worker.edge.traffic import RouteTraffic
+    from swarmpy.worker.network.mesh.controller import MeshController
 
 log = structlog.get_logger()
 
@@ -46,7 +47,9 @@ class RouteUpdateForwarder:
         report: Callable[[edge_pb2.EdgeStatus], None],
         clock: Clock,
         haproxy_problem: str,
+        mesh: MeshController,
     ) -> None:
+        self._mesh = mesh
         self._haproxy_problem = haproxy_problem
         self._node_env = node_env
         self._endpoints = endpoints
@@ -109,7 +112,12 @@ class RouteUpdateForwarder:
 
     def _create_controller(self) -> EdgeController:
         from swarmpy.worker.edge.controller import EdgeController
+        from swarmpy.worker.edge.plan import Source
         from swarmpy.worker.edge.runtime_api import RuntimeApi
+
+        def source() -> Source:
+            layout = self._mesh.layout
+            return Source(self._node_env.data_addr, None if layout is None else layout.subnet)
 
         state_dir, process = self._node_env.state_dir, _make_process(self._node_env)
         self.controller = EdgeController(
@@ -120,6 +128,7 @@ class RouteUpdateForwarder:
             self._report_status,
             self._clock,
             self._endpoints.report_waiting_client,
+            source,
         )
         self._endpoints.add_table(self.controller)
         self._has_controller.set()
@@ -151,7 +160,7 @@ def _make_process(node_env: NodeEnvironment) -> HaproxyProcess:
             supervisor.close()
 
     addresses = default_publish_addresses(node_env.state_dir, node_env.data_addr)
-    return HaproxyProcess(node_env.state_dir, addresses, node_env.data_addr, sync)
+    return HaproxyProcess(node_env.state_dir, addresses, sync)
 
 
 def _load_endpoints(state_dir: Path) -> EndpointsUpdate:

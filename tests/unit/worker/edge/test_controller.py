@@ -7,6 +7,7 @@ from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.edge.controller import SLOW_START_S, EdgeController
+from swarmpy.worker.edge.plan import Source
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi
 from tests.support.clock import FakeClock
@@ -20,9 +21,11 @@ async def test_a_starting_haproxy_is_no_problem_until_it_is_overdue(tmp_path):
         await clock.sleep(2 * SLOW_START_S)
         started_s.append(clock.monotonic())
 
-    process = HaproxyProcess(tmp_path, ["127.0.0.1"], "127.0.0.1", start_late)
+    process = HaproxyProcess(tmp_path, ["127.0.0.1"], start_late)
     api, endpoints = RuntimeApi(process.admin_socket), EndpointsUpdate(revision=0, complete=True)
-    controller = EdgeController(process, api, tmp_path / "routes", lambda: endpoints, has_status.set, clock, print)
+    controller = EdgeController(
+        process, api, tmp_path / "routes", lambda: endpoints, has_status.set, clock, print, lambda: Source("127.0.0.1")
+    )
     route = edge_pb2.EdgeRoute(service_id="web", spec=to_proto(RouteSpec(host="a.test", port=80)))
     settings = to_proto(EdgeSpec(http_port=free_port(), https_port=free_port()))
     controller.put(edge_pb2.EdgeUpdate(revision=1, complete=True, settings=settings, routes=[route]))

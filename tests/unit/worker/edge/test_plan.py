@@ -1,7 +1,7 @@
 """Routes become maps, servers and commands, and no user's text can become anything else."""
 
 import errno
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv4Network, ip_address, ip_network
 
 import pytest
 from hypothesis import given
@@ -11,11 +11,13 @@ from swarmpy.model.endpoints import Backend, HostPort
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.worker.edge.config import MAX_ROUTES, Listener
 from swarmpy.worker.edge.maps import build_table, hex_prefixes
-from swarmpy.worker.edge.plan import Contents, Server, desired_contents, plan_commands
+from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands
 from swarmpy.worker.edge.process import choose_listeners
 from swarmpy.worker.edge.runtime_api import MAX_REQUEST_BYTES, ServerStats, format_command, join_commands
 from swarmpy.worker.edge.state import EdgeState, Route
 from swarmpy.worker.edge.traffic import route_counts_between, traffic_between
+
+SOURCE = Source("192.0.2.1")
 
 
 def table_of(*specs):
@@ -60,7 +62,7 @@ def test_hex_prefixes_match_exactly_the_addresses_of_the_network(address, length
 
 def test_a_restricted_path_is_added_before_its_parent_and_the_host_last():
     table = table_of(SHOP, RouteSpec(host="shop.test", port=80, path="/admin", basic_auth="users"))
-    commands = plan_commands(Contents(), contents(table, "a"))
+    commands = plan_commands(Contents(), contents(table, "a"), SOURCE)
     keys = [command[3] for command in commands if command[2] in ("routes.map", "hosts.map")]
     assert keys == ["shop.test/admin/", "shop.test/", "shop.test"]
 
@@ -69,8 +71,8 @@ def test_a_new_task_is_enabled_before_the_old_one_is_disabled():
     table = table_of(SHOP)
     old = contents(table, "a")
     new = contents(table, "b", current=old)
-    assert [command[0] for command in plan_commands(old, new)] == ["add"] * 2 + ["enable"] * 2 + ["disable"] * 2
-    assert list(plan_commands(new, contents(table, "b", current=new))) == []
+    assert [command[0] for command in plan_commands(old, new, SOURCE)] == ["add"] * 2 + ["enable"] * 2 + ["disable"] * 2
+    assert list(plan_commands(new, contents(table, "b", current=new), SOURCE)) == []
 
 
 def test_routes_beyond_the_limit_are_reported_and_displace_none():
@@ -78,13 +80,13 @@ def test_routes_beyond_the_limit_are_reported_and_displace_none():
     full, table = contents(table_of(*specs), "a"), table_of(SHOP, *specs)
     assert contents(table, "a", current=full).maps["slots"] == full.maps["slots"]
     assert f"at most {MAX_ROUTES} routes" in table.problems[0]
-    assert max(map(len, join_commands(plan_commands(Contents(), full)))) <= MAX_REQUEST_BYTES
+    assert max(map(len, join_commands(plan_commands(Contents(), full, SOURCE)))) <= MAX_REQUEST_BYTES
 
 
 def test_a_removed_route_loses_its_slot_before_another_routes_tasks_enter_it():
     specs = [RouteSpec(host=f"r{number}.test", port=80) for number in range(MAX_ROUTES)]
     full = contents(table_of(*specs), "a")
-    first, second, *_ = plan_commands(full, contents(table_of(SHOP, *specs[1:]), "a", current=full))
+    first, second, *_ = plan_commands(full, contents(table_of(SHOP, *specs[1:]), "a", current=full), SOURCE)
     assert first == ("del", "map", "slots.map", Route(service_id="web", spec=specs[0]).id)
     assert second[:2] == ("add", "server")
 
@@ -92,7 +94,9 @@ def test_a_removed_route_loses_its_slot_before_another_routes_tasks_enter_it():
 def test_a_removed_route_loses_its_slot_before_its_password():
     """A request that has just found the route looks up its options, and then its slot."""
     old = contents(table_of(RouteSpec(host="shop.test", port=80, basic_auth="users")), "a")
-    maps = [command[2] for command in plan_commands(old, contents(table_of(), current=old)) if command[0] == "del"]
+    maps = [
+        command[2] for command in plan_commands(old, contents(table_of(), current=old), SOURCE) if command[0] == "del"
+    ]
     assert maps.index("routes.map") < maps.index("slots.map") < maps.index("options.map")
 
 
@@ -130,3 +134,12 @@ def test_a_routes_last_server_is_disabled_while_it_is_unresponsive(is_withdrawn)
     lost = desired_contents(table, lambda _: backends, contents(table, "a"), unresponsive={("10.0.0.1", 20000)})
     assert (set(lost.servers.values()), len(lost.maps["waiting"])) == ({False}, 1)
     assert set(contents(table, "a", current=lost).servers.values()) == {True}
+
+
+def test_servers_in_the_mesh_have_no_source_that_a_switch_of_the_data_address_would_outdate() -> None:
+    source, inside = (
+        Source("192.0.2.1", IPv4Network("10.253.0.0/20")),
+        Server(0, False, "r", "s", "t", "10.253.0.2", 80),
+    )
+    assert source.options_for(inside) == ()
+    assert source.options_for(inside._replace(address="192.0.2.2")) == ("source", "192.0.2.1:0")

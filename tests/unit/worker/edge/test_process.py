@@ -12,10 +12,10 @@ async def test_haproxy_is_stopped_even_if_no_file_can_be_written(tmp_path):
     async def sync():
         should_run.append(config.exists())
 
-    process = HaproxyProcess(tmp_path, ["127.0.0.1"], "127.0.0.1", sync)
+    process = HaproxyProcess(tmp_path, ["127.0.0.1"], sync)
     await process.configure(EdgeSpec(http_port=free_port(), https_port=free_port()))
     for path in list(config.parent.iterdir()):
         path.with_name(f"{path.name}.new").mkdir()  # makes atomic writes fail, as a full disk does
     await process.configure(None)
     assert should_run == [True, False]
-    assert not HaproxyProcess(tmp_path, ["127.0.0.1"], "127.0.0.1", sync).is_listening
+    assert not HaproxyProcess(tmp_path, ["127.0.0.1"], sync).is_listening
