@@ -137,7 +137,8 @@ class RouteUpdateForwarder:
 
 async def erase_routes(node_env: NodeEnvironment) -> None:
     """Stop HAProxy and delete the routes and their keys, on a node that is not in a cluster."""
-    if _has_served_routes(node_env.state_dir):
+    # The directory stays if a worker is stopped after it has deleted the files, but before HAProxy was stopped.
+    if _has_served_routes(node_env.state_dir) or (node_env.state_dir / "run" / haproxy.CONFIG).parent.exists():
         try:
             await asyncio.to_thread((node_env.state_dir / STATE_FILE).unlink, missing_ok=True)
             await _make_process(node_env).configure(None)
