@@ -80,7 +80,7 @@ class MeshController:
         self._status = MeshReport()
         self._failing_since_s: float | None = None
         self._waiting_since_s: float | None = None
-        self._is_ready = False
+        self._is_ready = self._is_joining = False
         self._switch_problem = ""
         self._lock = asyncio.Lock()
         self._wake = asyncio.Event()
@@ -93,7 +93,7 @@ class MeshController:
         self._advertised_host = advertised_host
         self._is_state_lost &= bool(node_id)
         if node_id != self._state.node_id:
-            self._state, self._is_ready = MeshState(node_id), False
+            self._state, self._is_ready, self._is_joining = MeshState(node_id), False, False
             self._wake.set()
 
     @property
@@ -169,6 +169,7 @@ class MeshController:
         Raises:
             SwarmError: FAILED_PRECONDITION with the cause and the fix.
         """
+        self._is_joining = True
         deadline_s = self._clock.monotonic() + JOIN_TIMEOUT_S
         while not self._is_ready:
             if self.problem:
@@ -291,14 +292,17 @@ class MeshController:
         return overlap or ("" if self._marker.exists() else support.port_problem(config.port))
 
     def _may_use_address(self, config: MeshConfig, own: MeshPeer, tunnel: MeshTunnel) -> bool:
-        """Return whether the node may use its mesh address. It switches only once some running peer has responded.
+        """Return whether the node may use its mesh address.
+
+        One that is joining first needs a handshake with a running peer, so that a blocked port fails the command. A
+        restored manager does not, because its peers only seem to be running.
 
         Raises:
             SwarmError: none has responded in time.
         """
         running = [peer for node_id, peer in self._state.peers.items() if node_id not in self._down]
         is_connected = not running or any(peer.public_key in tunnel.connected for peer in running)
-        if not own.is_active or is_connected or self._node_env.is_on_mesh:
+        if not own.is_active or is_connected or not self._is_joining:
             self._waiting_since_s = None
             return own.is_active
         if self._waiting_since_s is None:
