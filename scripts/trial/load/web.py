@@ -16,6 +16,7 @@ from scripts.trial.load.records import GIVE_UP_S, LoadClient, run
 
 _CONNECT_TIMEOUT_S: Final = 1.0
 _AVOID_S: Final = 5.0
+_LOST_HOST_MS: Final = 3000
 
 
 class Visitor:
@@ -64,8 +65,17 @@ class Visitor:
                 errors.append(f"{address}: {error}")
             else:
                 plain.settimeout(GIVE_UP_S)
+                _detect_lost_host(plain)
                 return self._tls.wrap_socket(plain, server_hostname=self._name)
         raise ConnectionError("; ".join(sorted(errors)))
+
+
+def _detect_lost_host(sock: socket.socket) -> None:
+    """End the connection if the host itself is lost, which the swarm cannot do. A live host's hang is not hidden."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _LOST_HOST_MS)
 
 
 def upload_content(key: str) -> bytes:
