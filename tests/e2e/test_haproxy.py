@@ -668,13 +668,14 @@ async def test_only_unanswered_idempotent_requests_to_an_unreachable_node_are_re
         async with client.get(url) as first:  # its connection to the task is pooled
             cookie = {"Cookie": first.headers.get("set-cookie", "").partition(";")[0]}
 
-        async def hold(method):
+        async def hold(method, body=None):
             app.holding.clear()
-            request = asyncio.ensure_future(client.request(method, f"{url}/hold", headers=cookie))
+            request = asyncio.ensure_future(client.request(method, f"{url}/hold", headers=cookie, data=body))
             await app.holding.wait()
             return request
 
         get, post, tunnel = await hold("GET"), await hold("POST"), await client.ws_connect(f"{url}/ws")
+        search = await hold("GET", bytes(200_000))  # HAProxy keeps no copy of this one, so it cannot retry it
         await rig.set_backends(far, backend("two", other.port))
         rig.controller.set_unreachable_nodes(frozenset({"far"}))
         try:
@@ -684,6 +685,7 @@ async def test_only_unanswered_idempotent_requests_to_an_unreachable_node_are_re
             rig.controller.set_unreachable_nodes(frozenset())
             app.release.set()
         assert (await (await post).json())["task"] == "one"
+        assert (await search).status == 200
         await tunnel.send_str("still open")
         assert await tunnel.receive_str() == "still open"
         await tunnel.close()

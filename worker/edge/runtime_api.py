@@ -20,6 +20,7 @@ _PEM_LINE: Final = re.compile(r"-----[A-Z ]+-----|[A-Za-z0-9+/=]+")
 _TABLE_ENTRY: Final = re.compile(r"\S+ key=(\S+) .*http_req_cnt=(\d+)")
 _STREAM_ROW: Final = re.compile(r"(0x[0-9a-f]+): .* be=(\S+) srv=(\S+) ")
 _RETRYABLE_METHODS: Final = ("0", "1", "2")  # HAProxy's numbers for OPTIONS, GET and HEAD
+_BODYLESS: Final = 0x40  # a bit of a message's flags
 _CONFIRMATIONS: Final = frozenset({"", "New server registered."})
 _SERVERS_ONLY: Final = ("4", "-1")
 _DISABLED_BY_COMMAND: Final = 1  # a bit of `srv_admin_state`
@@ -166,7 +167,8 @@ class RuntimeApi:
 def parse_retryable_connections(lines: Iterable[str]) -> set[ServerConnection]:
     """Return the connections of the first attempts of idempotent requests without a response, from `show sess ID`.
 
-    The output is meant for debugging, and may change. A stream that is not understood is left out.
+    A request with a body is left out: HAProxy can retry it only if all of it had arrived when it was forwarded.
+    So is a stream that is not understood, because the output is meant for debugging and may change.
     """
     streams: list[dict[str, dict[str, str]]] = []  # the `key=value` fields of each line, by the line's first key
     for line in lines:
@@ -180,9 +182,14 @@ def parse_retryable_connections(lines: Iterable[str]) -> set[ServerConnection]:
         flags, request = stream.get("flags", {}), stream.get("txn", {})
         local, peer = (_parse_address(stream.get(name, {}).get("addr", "")) for name in ("backend", "server"))
         is_unanswered = flags.get("conn_retries") == "0" and request.get("rsp.st") == "MSG_RPBEFORE"
-        if local and peer and is_unanswered and request.get("meth") in _RETRYABLE_METHODS:
+        is_repeatable = request.get("meth") in _RETRYABLE_METHODS and _has_flag(request.get("req.f", ""), _BODYLESS)
+        if local and peer and is_unanswered and is_repeatable:
             found.add(ServerConnection(local, peer))
     return found
+
+
+def _has_flag(flags: str, bit: int) -> bool:
+    return bool(re.fullmatch(r"0x[0-9a-f]+", flags) and int(flags, 16) & bit)
 
 
 def _parse_address(text: str) -> tuple[str, int] | None:

@@ -2,7 +2,7 @@
 
 HAProxy has no command to retry a request. But it does so when the connection to the task fails, so the worker aborts
 the socket. That is done only where a retry is certain: while connecting, and for a first attempt of a GET, HEAD or
-OPTIONS request that has no response yet. Any other connection stays, because the node may come back.
+OPTIONS request that has no body and no response yet. Any other connection stays, because the node may come back.
 """
 
 from __future__ import annotations
