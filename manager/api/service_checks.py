@@ -15,7 +15,7 @@ from swarmpy.manager.policy.network_requirements import required_capabilities_by
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
-from swarmpy.model.endpoints import PublishMode, ServicePort, published_ports_conflict
+from swarmpy.model.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import missing_capability_warning, needed_capabilities, provides
@@ -64,7 +64,7 @@ def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> Netwo
 
 
 def check_ports(view: StoreView, spec: ServiceSpec, service_id: str) -> None:
-    """Reject a port that another service has requested or been allocated.
+    """Reject a port that another service has requested or been allocated, or that the mesh uses.
 
     Two services may publish the same port in host mode, since their tasks are then placed on different nodes.
 
@@ -74,6 +74,9 @@ def check_ports(view: StoreView, spec: ServiceSpec, service_id: str) -> None:
     requested = [port for port in spec.endpoint.ports if port.published]
     if not requested:
         return
+    mesh = get_cluster(view).spec.mesh
+    if mesh is not None and any((port.published, port.transport) == (mesh.port, Transport.UDP) for port in requested):
+        raise SwarmError(Code.ALREADY_EXISTS, f"port {mesh.port}/udp is used by the mesh: publish another port")
     numbers = {port.published for port in requested}
     for other in view.all(SERVICES):
         if other.id == service_id:

@@ -13,13 +13,14 @@ from swarmpy.manager.mesh.conversion_loop import GRACE_S
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.endpoints import Transport
 from swarmpy.model.issues import Condition
 from swarmpy.model.mesh import MeshDriver, MeshImpact, MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import Capability, Node, NodeSpec
 from swarmpy.model.ping import PingResult, PingStatus
 from swarmpy.model.reboot import RebootStep
-from swarmpy.model.spec import Placement, ServiceMode
+from swarmpy.model.spec import EndpointSpec, Placement, PortSpec, ServiceMode
 from swarmpy.model.states import ModeKind, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
@@ -158,6 +159,9 @@ async def test_a_mesh_in_use_cannot_be_changed_turned_off_or_overlapped(world: S
     await world.cluster.call(ADMIN, "UpdateCluster", version=stored(world).version, spec=spec)
     assert stored(world).spec.mesh == MeshSpec("10.0.0.0/23")
 
+    on_mesh_port = EndpointSpec(ports=(PortSpec(target=53, published=4788, transport=Transport.UDP),))
+    with pytest.raises(SwarmError, match="port 4788/udp is used by the mesh"):
+        await world.create(shop.initial_spec(WEB), "vpn", endpoint=on_mesh_port)
     with pytest.raises(SwarmError, match="of the mesh"):
         await world.cluster.call(ADMIN, "CreateNetwork", spec=to_proto(NetworkSpec(name="a", subnet="10.0.1.0/24")))
     await world.cluster.call(ADMIN, "CreateNetwork", spec=to_proto(NetworkSpec(name="b")))
