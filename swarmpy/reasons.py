@@ -22,6 +22,7 @@ class Reason(enum.StrEnum):
     NOT_A_MANAGER = "not_a_manager"
     LAST_MANAGER = "last_manager"
     NODE_REMOVED = "node_removed"
+    NODE_CLONED = "node_cloned"
 
     # Other requests
     SUBNET_OVERLAP = "subnet_overlap"

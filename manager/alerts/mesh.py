@@ -46,7 +46,7 @@ def _node_issues(node: Node, mesh: NodeMesh, now_s: float) -> Iterator[ClusterIs
         yield replace(issue, since=mesh.turn.since)
     if node.state is NodeState.DOWN:
         return
-    fix = f"make that change on {node.name}; `swarmpy info` there shows its state"
+    fix = f"fix that on {node.name}; `swarmpy info` there shows its state"
     if node.is_off_mesh and (node.mesh_problem or now_s - node.updated_at >= JOIN_GRACE_S):
         cause = node.mesh_problem
         if not cause:
@@ -54,7 +54,7 @@ def _node_issues(node: Node, mesh: NodeMesh, now_s: float) -> Iterator[ClusterIs
             fix = f"check that the mesh's UDP port is open, and read `journalctl -u swarmpyd` on {node.name}"
         yield _issue(node, Condition.MESH_FAILED, "is not on the mesh, so it has no tasks or ports", cause, fix)
     elif node.is_on_mesh and node.mesh_problem:
-        yield _issue(node, Condition.MESH_FAILED, "cannot maintain its mesh device", node.mesh_problem, fix)
+        yield _issue(node, Condition.MESH_FAILED, "has a problem with the mesh", node.mesh_problem, fix)
     if node.description.mesh is not None and node.description.mesh.driver is MeshDriver.USERSPACE and mesh.address:
         cause = "its kernel has no WireGuard module, and wireguard-go is slower and takes more CPU"
         fix = f"install a kernel with the module on {node.name}, and reboot it"

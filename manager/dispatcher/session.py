@@ -29,6 +29,7 @@ from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.rotation import issuing_digest
 from swarmpy.model.states import NodeRole
+from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import to_proto
 
 MAX_SUBSCRIPTIONS: Final = 256
@@ -193,10 +194,12 @@ class WorkerSession:
             newer.boot_id != self.boot_id
             and now_s - self.last_heartbeat_s < LIVENESS_HEARTBEATS * self.heartbeat_period_s
         ):
-            problem = (
-                f"another machine is connected as this node, {node.name} at {node.addr}: if this one is a clone of it"
+            raise SwarmError(
+                Code.UNAVAILABLE,
+                f"another machine is connected as this node, {node.name} at {node.addr}: if this one is a clone of it, "
+                "run `swarmpy swarm leave` here and join again",
+                reason=Reason.NODE_CLONED,
             )
-            raise SwarmError(Code.UNAVAILABLE, f"{problem}, run `swarmpy swarm leave` here and join again")
         self.end(SwarmError(Code.UNAVAILABLE, "the node has opened a newer session"))
 
     def end(self, error: SwarmError) -> None:

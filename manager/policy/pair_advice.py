@@ -41,6 +41,9 @@ def explain_unreachable(pair: NodePair, spec: ClusterSpec) -> tuple[str, str]:
             f"open ports {_TASK_PORTS} (tcp and udp) and {spec.data_path_port or VXLAN_PORT}/udp between {source} and "
             f"{target}, and check the route between their data addresses",
         )
+    for name, node in ((target, pair.target), (source, pair.source)):
+        if node.description.mesh is not None and (problem := node.description.mesh.problem):
+            return f"{source} gets no answer from {target} through the mesh", f"fix this on {name}: {problem}"
     port = f"{pair.mesh.port}/udp"
     if _is_behind_nat(pair.source) and _is_behind_nat(pair.target):
         return (

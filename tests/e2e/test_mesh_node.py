@@ -72,6 +72,14 @@ async def test_the_mesh_survives_restarts_drift_and_a_reboot_without_a_manager()
         await wait_for_mesh(cluster, "a peer's removal")
         run_on_host(worker, "ip", "link", "delete", device)
         await wait_for_mesh(cluster, "the device's deletion")
+        run_on_host(worker, "ip", "route", "delete", "10.253.0.0/20", "dev", device)
+        await wait_for_mesh(cluster, "the route's deletion")
+
+        async def reports_overlap() -> bool:
+            return "overlaps 10.253.0.0/24" in (await cluster.client.nodes.get(worker.name)).mesh_problem
+
+        run_on_host(worker, "ip", "address", "add", "10.253.0.100/24", "dev", "eth0")
+        await until(reports_overlap, what="the managers know of the new network")
 
         manager.freeze("manager")
         await worker.close()
@@ -110,3 +118,26 @@ async def test_a_failed_join_leaves_nothing_and_each_join_has_its_own_key() -> N
         assert_no_trace_of_mesh(worker)
         await cluster.client.nodes.remove(joined.node_id, force=True)
         await until(lambda: asyncio.to_thread(lambda: not wg_show(manager, "peers")), what="the key is revoked")
+
+
+async def test_a_running_clone_does_not_take_over_the_tunnel_of_its_original() -> None:
+    async with Cluster(workers=1, spec=SPEC, network=Namespaces()) as cluster:
+        manager, original = cluster.nodes
+        clone = cluster.new_node()
+        shutil.copytree(original.state_dir, clone.state_dir, ignore=shutil.ignore_patterns("run", "*.sock"))
+        (boot_id := cluster.root / "boot_id").write_text("another")
+        clone.environ["SWARMPY_BOOT_ID_FILE"] = str(boot_id)
+        clone.start()
+        await clone.ready()
+
+        async def is_refused() -> bool:
+            return "another machine is connected" in (await clone.client.node.info()).error
+
+        await until(is_refused, what="the managers refuse the clone")
+        assert wg_show(clone, "public-key") == wg_show(original, "public-key")
+        assert not wg_show(clone, "peers")
+        assert original.address in wg_show(manager, "endpoints")
+
+        await clone.client.node.leave()
+        await cluster.join([clone])
+        assert reaches(clone, SECOND_ADDRESS, timeout_s=10)

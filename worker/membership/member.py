@@ -175,6 +175,7 @@ class ClusterComponents:
                 name_server=self._name_server_of,
                 edge=self.edge.put,
                 removed=self._removed.set,
+                cloned=runtime.mesh.pause,
             ),
             dial_blocking=self._dial_blocking,
             sampler=StatsSampler(

@@ -71,6 +71,7 @@ class SessionCallbacks:
         name_server: returns the DNS server of a task, for the queries that a manager forwards; None if it has none.
         edge: the routes that this node serves have changed; respond with `Session.report_edge`.
         removed: the managers have confirmed that the node was removed from the cluster; may be called repeatedly.
+        cloned: the managers have refused a session because another machine is connected as this node.
     """
 
     opened: Callable[[], None]
@@ -83,3 +84,4 @@ class SessionCallbacks:
     name_server: Callable[[str], NameServer | None]
     edge: Callable[[EdgeUpdate], None]
     removed: Callable[[], None]
+    cloned: Callable[[], None]

@@ -25,6 +25,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError
 from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.node import NodeDescription, NodeSecurity
+from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.status import connect_failure_reason, to_error
@@ -187,6 +188,8 @@ class Session:
             now_s, was_open = self._clock.monotonic(), self.sessions > before
             if self.removal.record_end(self.last_error, now_s, was_open=was_open):
                 self._stop_serving()
+            if self.last_error.reason is Reason.NODE_CLONED:
+                self._callbacks.cloned()
             settled = was_open and now_s - started_s >= SETTLED_AFTER_S
             rounds = selector.record_end(self.last_error, self.managers, settled=settled)
             if rounds:

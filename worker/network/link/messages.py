@@ -247,8 +247,13 @@ def new_route(
     gateway: IPv4Address | None = None,
     source: IPv4Address | None = None,
     mtu: int = 0,
+    replace: bool = True,
 ) -> Request:
-    """Return the request that adds a route through a link, replacing any with the same destination and metric."""
+    """Return the request that adds a route through a link.
+
+    Args:
+        replace: whether to replace a route with the same destination and metric, or else to keep that one.
+    """
     attributes = [_number(_ROUTE_TABLE, _TABLE_MAIN), _number(_ROUTE_LINK, index)]
     if destination.prefixlen:
         attributes.append(attribute(_ROUTE_DESTINATION, destination.network_address.packed))
@@ -260,8 +265,8 @@ def new_route(
         attributes.append(nested(_ROUTE_PROPERTIES, _number(_PROPERTY_MTU, mtu)))
     scope = _SCOPE_LINK if gateway is None else _SCOPE_UNIVERSE
     body = _ROUTE.pack(socket.AF_INET, destination.prefixlen, _TABLE_MAIN, _PROTOCOL_STATIC, scope, _UNICAST)
-    data = netlink_request(NEW_ROUTE, NLM_F_CREATE | NLM_F_REPLACE, body, *attributes)
-    return Request(data, f"add the route to {destination} via {name}")
+    data = netlink_request(NEW_ROUTE, NLM_F_CREATE | (NLM_F_REPLACE if replace else NLM_F_EXCL), body, *attributes)
+    return Request(data, f"add the route to {destination} via {name}", frozenset(() if replace else {errno.EEXIST}))
 
 
 def delete_route(destination: IPv4Network, index: int, name: str) -> Request:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -27,6 +28,7 @@ from swarmpy.files import make_directory
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
 from swarmpy.worker.machine.host import NodeEnvironment
+from swarmpy.worker.machine.interfaces import is_local_address
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh import support
 from swarmpy.worker.network.mesh.layout import MeshLayout
@@ -44,6 +46,10 @@ PROBLEM_DELAY_S: Final = 1.5
 """How long passes must fail before the managers are told, which restarts the session."""
 HANDSHAKE_TIMEOUT_S: Final = 15.0
 JOIN_TIMEOUT_S: Final = 60.0
+PAUSE_S: Final = 15.0
+"""How long a possible clone has no peers. The managers refuse its sessions more often than that."""
+OVERLAP_CHECK_INTERVAL_S: Final = 5.0
+"""How often a node on the mesh reads all of the machine's routes."""
 
 SetGuards = Callable[[MeshLayout | None], Awaitable[None]]
 _log: Final = structlog.get_logger()
@@ -82,6 +88,7 @@ class MeshController:
         self._waiting_since_s: float | None = None
         self._is_ready = self._is_joining = False
         self._switch_problem = ""
+        self._paused_until_s = self._next_overlap_check_s = 0.0
         self._lock = asyncio.Lock()
         self._wake = asyncio.Event()
         self._checked = asyncio.Condition()
@@ -128,6 +135,9 @@ class MeshController:
         if update.complete:
             self._is_state_lost = False
             self._down.clear()
+        if update.mesh is not None and self._paused_until_s:  # the managers have accepted this machine
+            self._paused_until_s = 0.0
+            self._wake.set()
         self._down.difference_update(update.removed_nodes, (row.node_id for row in update.nodes))
         self._down.update(row.node_id for row in update.nodes if row.is_down)
         before, self._state = self._state, self._state.updated(update)
@@ -139,7 +149,23 @@ class MeshController:
 
     async def restore(self) -> None:
         """Bring up the saved mesh, or remove what is left of one. Call it before anything binds the data address."""
+        if self._has_booted_elsewhere():
+            self.pause()
         await self._check()
+
+    def pause(self) -> None:
+        """Drop all peers for `PAUSE_S`, or until the managers send an update, because this machine may be a clone.
+
+        A clone has the original's key, and WireGuard sends to whichever of the two it has last heard from.
+        """
+        self._paused_until_s = self._clock.monotonic() + PAUSE_S
+        self._wake.set()
+
+    def _has_booted_elsewhere(self) -> bool:
+        """Return whether the machine has neither the device nor any address with which it last had it."""
+        own = self._state.own
+        has_device = any(name == names.mesh(self._key) for _, name in socket.if_nameindex())
+        return own is not None and not has_device and not any(map(is_local_address, own.endpoints))
 
     async def run(self, set_guards: SetGuards | None) -> None:
         """Keep the mesh up until cancelled. It stays up afterwards.
@@ -239,14 +265,28 @@ class MeshController:
             return
         make_directory(self._marker)
         await self._set_guards(MeshLayout.of(state.config, state.own, state.peers.values()))
-        await tunnel.sync(state.config, state.own, state.peers)
-        await self._save(replace(state, working_endpoints=tunnel.selector.working_endpoints))
+        if self._clock.monotonic() < self._paused_until_s:
+            await tunnel.sync(state.config, state.own, {})
+        else:
+            await tunnel.sync(state.config, state.own, state.peers)
+            await self._save(replace(state, working_endpoints=tunnel.selector.working_endpoints))
         if self._status.address != state.own.address:
             level = _log.warning if tunnel.driver is MeshDriver.USERSPACE else _log.info
             level("mesh_up", address=state.own.address, driver=tunnel.driver.value, peers=len(state.peers))
         self._status = replace(self._status, address=state.own.address, driver=tunnel.driver)
         is_current = state.data_address == self._state.data_address  # an update may have come during this pass
         self._is_ready = self._may_use_address(state.config, state.own, tunnel) and is_current
+        await self._check_for_new_overlap(state.config)
+
+    async def _check_for_new_overlap(self, config: MeshConfig) -> None:
+        """Raise if a network that was added after the node's switch, such as one of Docker's, overlaps the range."""
+        from swarmpy.worker.network.mesh import underlay
+
+        if not self._node_env.is_on_mesh or self._clock.monotonic() < self._next_overlap_check_s:
+            return
+        if problem := await asyncio.to_thread(underlay.range_problem, config.address_range, names.mesh(self._key)):
+            raise precondition(problem)
+        self._next_overlap_check_s = self._clock.monotonic() + OVERLAP_CHECK_INTERVAL_S
 
     def _open_tunnel(self) -> MeshTunnel:
         from swarmpy.worker.network.mesh.device import MeshDevice

@@ -37,7 +37,7 @@ class MeshDevice:
         self._userspace_request = state_dir / "run" / wireguard_go.DEVICE_FILE
 
     def set_up(self, address: IPv4Interface, mtu: int) -> MeshDriver:
-        """Create the device if it is missing, give it only this address and this MTU, and return its driver.
+        """Create the device if it is missing, give it only this address, its route and this MTU, and return its driver.
 
         For wireguard-go, this writes the file that tells swarmpyd to run it.
         """
@@ -50,6 +50,8 @@ class MeshDevice:
                 sock.run(messages.new_address(link.index, address, self.name))
             if not link.up or link.mtu != mtu:
                 sock.run(messages.set_link(link.index, f"set up {self.name}", up=True, mtu=mtu))
+            # The kernel adds this route with the address, but not again after another program has deleted it.
+            sock.run(messages.new_route(address.network, link.index, self.name, source=address.ip, replace=False))
         if link.kind == _KERNEL_KIND:
             return MeshDriver.KERNEL
         if not self._userspace_request.exists():

@@ -10,7 +10,7 @@ from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.alerts.policy import IssueTimers
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.mesh import MeshReport, MeshSpec
 from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
 from swarmpy.model.reboot import NodeReboot, RebootStep
@@ -60,6 +60,12 @@ async def test_fix_on_the_mesh_depends_on_nat(nats: tuple[str, str], cause: str,
     [issue] = (await find(nodes, {"n1": silent(2), "n2": silent(1)})).issues
     assert issue.cause.endswith(cause)
     assert issue.fix.startswith(fix)
+
+
+async def test_fix_on_the_mesh_is_not_a_port_if_a_node_reports_the_cause() -> None:
+    overlapped = replace(with_mesh(NODE2), description=NodeDescription(mesh=MeshReport(problem="the range overlaps")))
+    [issue] = (await find([with_mesh(NODE1), overlapped], {"n1": silent(2)})).issues
+    assert issue.fix.startswith("fix this on node2: the range overlaps")
 
 
 async def test_black_hole_names_the_size_that_arrives() -> None:

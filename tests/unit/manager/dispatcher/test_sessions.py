@@ -25,6 +25,7 @@ from swarmpy.model.node import Node, NodeSpec, UnservedPort
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
 from tests.support.clock import settle
 from tests.support.cluster import run_control_loops
 from tests.support.dispatcher_harness import ScriptedWorker, report, run_dispatcher
@@ -220,7 +221,9 @@ async def test_cloned_machine_cannot_take_over_a_session(tmp_path: Path) -> None
     async with run_dispatcher(tmp_path) as harness, harness.worker(boot_id="a") as worker:
         copy = ScriptedWorker(harness.session())
         await copy.hello(boot_id="b", welcome=False)
-        assert "another machine is connected as this node, host at 127.0.0.9" in (await copy.wait_for_end()).message
+        refusal = await copy.wait_for_end()
+        assert "another machine is connected as this node, host at 127.0.0.9" in refusal.message
+        assert refusal.reason is Reason.NODE_CLONED
         await worker.sync(1)
         await harness.clock.advance(5.0)  # nothing is heard of it, as when its power has failed
         async with harness.worker(boot_id="b"):
