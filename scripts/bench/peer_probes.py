@@ -15,6 +15,7 @@ import contextlib
 import os
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from ipaddress import IPv4Network
@@ -31,6 +32,7 @@ from scripts.cluster.polling import blocking_until
 from swarmpy.bootstrap.process import raise_open_files_limit
 from swarmpy.clock import SystemClock
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.probes import PeerProber
 
@@ -39,9 +41,11 @@ PEERS: Final = IPv4Network("10.84.0.0/16")
 CONNTRACK: Final = "table ip track { chain input { type filter hook input priority 0; ct state new; }; }"
 
 
-async def monitor_peers(count: int) -> None:
+async def monitor_peers(count: int, directory: Path) -> None:
     """Run a monitor until the process is stopped."""
-    monitor = PeerMonitor("own", SOURCE, PeerProber, SystemClock(), lambda _: None)
+    monitor = PeerMonitor(
+        "own", SOURCE, PeerProber, ContactedPeers(directory / "contacted"), SystemClock(), lambda _: None
+    )
     nodes = tuple(NodeAddress(f"peer{number}", str(PEERS[number + 1])) for number in range(count))
     monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=nodes))
     await monitor.run()
@@ -88,7 +92,8 @@ def measure(count: int, seconds: float, *, mesh: bool) -> None:
         network = stack.enter_context(contextlib.closing(Namespaces()))
         own, peers = network.locate(1), network.locate(2)
         tunnel = connect(stack, own, peers, mesh=mesh)
-        command = [*own.nsenter, sys.executable, "-m", __spec__.name, "--peers", str(count), "--monitor"]
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
+        command = [*own.nsenter, sys.executable, "-m", __spec__.name, "--peers", str(count), "--monitor", directory]
         monitor = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         stack.enter_context(stop_on_exit(monitor))
         descriptors = Path(f"/proc/{monitor.pid}/fd")
@@ -119,13 +124,13 @@ def main() -> int:
     parser.add_argument("--peers", type=int, default=300)
     parser.add_argument("--seconds", type=float, default=10, help="of each measurement")
     parser.add_argument("--mesh", action="store_true")
-    parser.add_argument("--monitor", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--monitor", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("this benchmark needs root")
     if args.monitor:
         raise_open_files_limit()
-        asyncio.run(monitor_peers(args.peers))
+        asyncio.run(monitor_peers(args.peers, args.monitor))
     require({"nft": "nftables", **({"wg": "wireguard-tools", "wireguard-go": "wireguard-go"} if args.mesh else {})})
     measure(args.peers, args.seconds, mesh=args.mesh)
     return 0

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from tests.support.clock import FakeClock
 
@@ -17,11 +19,16 @@ OWN, B, C = (NodeAddress(name, f"10.0.0.{number}") for number, name in enumerate
 class Rig:
     """A monitor, and its prober, whose peers answer unless their address is `lost`."""
 
-    def __init__(self) -> None:
+    def __init__(self, directory: Path) -> None:
         self.clock = FakeClock()
         self.changes: list[set[str]] = []
         self.monitor = PeerMonitor(
-            "a", OWN.address, lambda _: self, self.clock, lambda ids: self.changes.append({*ids})
+            "a",
+            OWN.address,
+            lambda _: self,
+            ContactedPeers(directory / "contacted"),
+            self.clock,
+            lambda ids: self.changes.append({*ids}),
         )
         self.targets: dict[str, str] = {}
         self.lost: set[str] = set()
@@ -50,8 +57,9 @@ class Rig:
 
 
 @asynccontextmanager
-async def running() -> AsyncIterator[Rig]:
-    rig = Rig()
+async def running(directory: Path, lost: Collection[str] = ()) -> AsyncIterator[Rig]:
+    rig = Rig(directory)
+    rig.lost.update(lost)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(rig.monitor.run())
         rig.monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=(OWN, B, C)))

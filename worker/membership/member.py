@@ -36,6 +36,7 @@ from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.certificate_process import CertificateRequestSubprocess
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.renewal import NodeCertificateRenewer
+from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.echo import EchoResponder, measure_mtu
 from swarmpy.worker.network.peers.faults import PeerFaultFinder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
@@ -118,7 +119,7 @@ class ClusterComponents:
         self.machine = runtime.machine
         self.runner = runtime.runner
         publishing = None if runtime.networks is None else runtime.networks.publishing
-        self.peers = PeerMonitor(identity.node_id, node_env.data_addr, PeerProber, clock, self._on_unreachable_nodes)
+        self.peers = self._make_peer_monitor()
         self._peer_faults = PeerFaultFinder(self.peers, partial(measure_mtu, clock=clock), clock)
         # The peers of a node on a loopback address share its kernel, and cannot become unreachable.
         monitors = () if ip_address(node_env.data_addr).is_loopback else (self.peers,)
@@ -142,6 +143,11 @@ class ClusterComponents:
             self._save_renewed,
             self._is_certificate_overdue,
         )
+
+    def _make_peer_monitor(self) -> PeerMonitor:
+        node_id, source = self.identity.node_id, self._node_env.data_addr
+        contacted = ContactedPeers(self._node_env.state_dir / "run" / "contacted-peers")
+        return PeerMonitor(node_id, source, PeerProber, contacted, self._clock, self._on_unreachable_nodes)
 
     def _make_session(self, rng: random.Random, runtime: TaskRuntime) -> Session:
         # Each of these may be a separate file system.

@@ -14,6 +14,7 @@ import structlog
 from swarmpy.addresses import is_ip_address
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.detector import FailureDetector
 
 _log: Final = structlog.get_logger()
@@ -53,6 +54,7 @@ class PeerMonitor:
         node_id: str,
         source: str,
         make_prober: Callable[[str], Prober],
+        contacted: ContactedPeers,
         clock: Clock,
         on_change: Callable[[frozenset[str]], None],
     ) -> None:
@@ -64,6 +66,7 @@ class PeerMonitor:
         self._node_id = node_id
         self.source = source
         self._make_prober = make_prober
+        self._contacted = contacted
         self._clock = clock
         self._on_change = on_change
         self._detector = FailureDetector(clock.monotonic())
@@ -102,6 +105,11 @@ class PeerMonitor:
 
     async def run(self) -> None:
         """Probe until cancelled. No timer runs while there is no peer."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._contacted.run())
+            group.create_task(self._probe())
+
+    async def _probe(self) -> None:
         with contextlib.closing(self._make_prober(self.source)) as prober:
             while True:
                 if not self.addresses:
@@ -119,20 +127,24 @@ class PeerMonitor:
             if row.node_id != self._node_id
             and (self.addresses.get(row.node_id) == row.address or can_probe(self.source, row.address))
         }
-        for node_id, _ in self.addresses.items() - wanted.items():
+        for node_id, address in self.addresses.items() - wanted.items():
+            self._contacted.discard(address)
             self._detector.remove(node_id)
             prober.remove(node_id)
             del self.drops[node_id]
         for node_id, address in wanted.items() - self.addresses.items():
             # Outside the mesh, a firewall may block the probes and still allow the overlay networks.
             mesh = self.nodes[node_id].mesh
-            self._detector.add(node_id, must_answer=mesh is not None and mesh.address == address)
+            is_on_mesh = mesh is not None and mesh.address == address
+            self._detector.add(node_id, must_answer=is_on_mesh or address in self._contacted.addresses)
             prober.add(node_id, address)
         self.addresses = wanted
 
     def _step(self, prober: Prober) -> None:
         now_s = self._clock.monotonic()  # before collecting, so that a stall in between cannot hide an answer
-        probes = self._detector.step(now_s, prober.collect())
+        answers = prober.collect()
+        self._contacted.add([self.addresses[node_id] for node_id in answers])
+        probes = self._detector.step(now_s, answers)
         if self._detector.unreachable != self.unreachable:
             self._publish(self._detector.unreachable)
         failure: OSError | None = None

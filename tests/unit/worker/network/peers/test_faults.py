@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
+from pathlib import Path
 from typing import cast
 
 from msgspec.structs import replace
@@ -26,13 +27,13 @@ class FakeResponder:
         self.addresses = ()
 
 
-async def test_faults_follow_silence_and_black_holes() -> None:
+async def test_faults_follow_silence_and_black_holes(tmp_path: Path) -> None:
     mtus: dict[str, PathMtu | None] = {B.address: WORKS, C.address: BLACK_HOLE}
 
     async def measure_mtu(source: str, address: str) -> PathMtu | None:
         return mtus[address]
 
-    async with running() as rig, asyncio.TaskGroup() as group:
+    async with running(tmp_path) as rig, asyncio.TaskGroup() as group:
         finder, responder = PeerFaultFinder(rig.monitor, measure_mtu, rig.clock), FakeResponder()
         task = group.create_task(finder.run(cast("EchoResponder", responder)))
 

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
@@ -14,8 +16,8 @@ def metrics(rig: Rig) -> dict[str, float]:
     return {" ".join((one.name.removeprefix("swarmpy_worker_"), *one.labels.values())): one.value for one in samples}
 
 
-async def test_drop_and_return_are_reported_and_counted() -> None:
-    async with running() as rig:
+async def test_drop_and_return_are_reported_and_counted(tmp_path: Path) -> None:
+    async with running(tmp_path) as rig:
         assert rig.targets.keys() == {"b", "c"}
         rig.lost.add(B.address)
         await rig.clock.advance(5)
@@ -36,8 +38,10 @@ async def test_drop_and_return_are_reported_and_counted() -> None:
         EndpointsUpdate(2, nodes=(NodeAddress("b", "10.0.0.9"),)),
     ],
 )
-async def test_verdict_is_forgotten_when_the_peer_is_removed_or_changes_its_address(update: EndpointsUpdate) -> None:
-    async with running() as rig:
+async def test_verdict_is_forgotten_when_the_peer_is_removed_or_changes_its_address(
+    tmp_path: Path, update: EndpointsUpdate
+) -> None:
+    async with running(tmp_path) as rig:
         rig.lost.add(B.address)
         await rig.clock.advance(1)
         rig.monitor.apply_update(update)
@@ -46,8 +50,8 @@ async def test_verdict_is_forgotten_when_the_peer_is_removed_or_changes_its_addr
         assert B.address not in rig.targets.values()
 
 
-async def test_verdict_survives_the_complete_update_of_a_new_leader() -> None:
-    async with running() as rig:
+async def test_verdict_survives_the_complete_update_of_a_new_leader(tmp_path: Path) -> None:
+    async with running(tmp_path) as rig:
         rig.lost.add(B.address)
         await rig.clock.advance(1)
         rig.monitor.apply_update(EndpointsUpdate(2, complete=True, nodes=(OWN, B, C)))
@@ -55,15 +59,23 @@ async def test_verdict_survives_the_complete_update_of_a_new_leader() -> None:
         assert rig.changes == [{"b"}]
 
 
-async def test_node_that_cannot_probe_drops_no_peer() -> None:
-    async with running() as rig:
+async def test_restarted_worker_drops_a_peer_that_had_answered_the_previous_one(tmp_path: Path) -> None:
+    async with running(tmp_path, lost=[C.address]):
+        pass
+    async with running(tmp_path, lost=[B.address, C.address]) as rig:
+        await rig.clock.advance(4)
+        assert rig.changes == [{"b"}]
+
+
+async def test_node_that_cannot_probe_drops_no_peer(tmp_path: Path) -> None:
+    async with running(tmp_path) as rig:
         rig.is_exhausted = True
         await rig.clock.advance(5)
         assert (rig.changes, rig.monitor.silent_for_s()) == ([], {})
 
 
-async def test_new_peer_that_never_answers_is_dropped_only_on_the_mesh() -> None:
-    async with running() as rig:
+async def test_new_peer_that_never_answers_is_dropped_only_on_the_mesh(tmp_path: Path) -> None:
+    async with running(tmp_path) as rig:
         rig.lost = {"10.0.0.4", "10.253.0.5"}
         new = NodeAddress("d", "10.0.0.4"), NodeAddress("e", "10.253.0.5", mesh=MeshPeer("10.253.0.5", "key"))
         rig.monitor.apply_update(EndpointsUpdate(2, nodes=new))
