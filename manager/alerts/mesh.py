@@ -46,7 +46,7 @@ def _node_issues(node: Node, mesh: NodeMesh, now_s: float) -> Iterator[ClusterIs
         yield replace(issue, since=mesh.turn.since)
     if node.state is NodeState.DOWN:
         return
-    fix = f"fix that on {node.name}; `swarmpy info` there shows its state"
+    fix = f"fix that on {node.name}, which then continues by itself"
     if node.is_off_mesh and (node.mesh_problem or now_s - node.updated_at >= JOIN_GRACE_S):
         cause = node.mesh_problem
         if not cause:

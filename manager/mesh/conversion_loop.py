@@ -25,8 +25,8 @@ from swarmpy.model.ping import PingResult
 
 _log: Final = structlog.get_logger()
 
-REPORT_DELAY_S: Final = 5.0
-"""How long after a request the nodes' problems may still be those with the previous settings."""
+SETTLE_S: Final = 3.0
+"""How long after a request the nodes' devices and problems may still be those of the previous settings."""
 GRACE_S: Final = 20.0
 """How long nodes may take to set up their devices and find each other's endpoints before that is a problem."""
 RETRY_INTERVAL_S: Final = 15.0
@@ -41,7 +41,7 @@ class MeshConverter:
     def __init__(self, store: Store, raft: RaftGroup, clock: Clock, test_pairs: PairTest) -> None:
         self._store, self._raft, self._clock, self._test_pairs = store, raft, clock, test_pairs
         self._reported: tuple[MeshSpec | None, tuple[str, ...]] = None, ()
-        self._requested_at_s = self._blocked_at_s = 0.0
+        self._grace_ends_s = 0.0
 
     async def run(self) -> None:
         await keep_watching("mesh conversion", self._store, self._follow, CLUSTERS)
@@ -65,21 +65,24 @@ class MeshConverter:
         cluster, tested = get_cluster(view), conversion.identities(view)
         spec, stored = cluster.spec.mesh, cluster.mesh_status.problems
         if (spec, stored) != self._reported:  # a new leader, or a new request, which clears the problems
-            self._requested_at_s = self._blocked_at_s = self._clock.monotonic()
+            self._reported, self._grace_ends_s = (spec, stored), self._clock.monotonic() + GRACE_S
+            await self._clock.sleep(SETTLE_S)
+            return 0.0
+        retry_s = POLL_INTERVAL_S
         if problems := list(conversion.blockers(view)):
-            self._blocked_at_s = self._clock.monotonic()
-            due_s, retry_s = self._requested_at_s + REPORT_DELAY_S, POLL_INTERVAL_S
-        elif problems := list(conversion.unprepared(view)) or await self._broken_pairs(view):
-            due_s, retry_s = self._blocked_at_s + GRACE_S, RETRY_INTERVAL_S
-        else:
+            self._grace_ends_s = self._clock.monotonic() + GRACE_S
+        elif not (problems := list(conversion.unprepared(view)) or await self._broken_pairs(view)):
             await self._store.update(partial(_start_switching, spec, tested))
-            return POLL_INTERVAL_S
-        is_due = self._clock.monotonic() >= due_s
-        shown = conversion.bounded_problems(problems) if is_due else ()
+            return retry_s
+        elif self._clock.monotonic() < self._grace_ends_s:
+            problems = []
+        else:
+            retry_s = RETRY_INTERVAL_S
+        shown = conversion.bounded_problems(problems)
         self._reported = spec, shown
         if shown != stored:
             await self._store.update(partial(_report, spec, shown))
-        return retry_s if is_due else POLL_INTERVAL_S
+        return retry_s
 
     async def _broken_pairs(self, view: StoreView) -> list[str]:
         return conversion.pair_problems(await self._test_pairs(conversion.live_nodes(view), get_cluster(view).spec))

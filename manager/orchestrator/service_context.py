@@ -173,7 +173,7 @@ class ServiceContext:
             return f"node {task.node_id} was removed"
         if node.state is NodeState.DOWN:
             return f"node {node.name} is down"
-        return f"node {node.name} is {'being rebooted' if self.moves_for_reboot(task) else 'drained'}"
+        return f"node {node.name} is {node.cordon_reason if self.moves_for_reboot(task) else 'drained'}"
 
     @cached_property
     def _moves(self) -> Mapping[str, str]:

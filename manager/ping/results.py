@@ -13,7 +13,7 @@ def tested_address(node: Node, *, on_mesh: bool) -> str:
     """Return the address at which a node is tested; empty if it is down or has none."""
     if node.state is NodeState.DOWN:
         return ""
-    if on_mesh:
+    if on_mesh or node.is_off_mesh:
         return node.mesh.address if node.mesh is not None and node.mesh.public_key else ""
     return node.data_addr
 

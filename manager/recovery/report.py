@@ -55,6 +55,11 @@ def restore_report(
         f"not kept: changes made after {saved}, and this node's previous identity",
         *_demotion_lines(demoted),
     ]
+    if (mesh := header.cluster.spec.mesh) is not None:
+        lines.append(
+            f"kept: the mesh ({mesh.address_range}, {mesh.port}/udp): a node gets tasks once `swarmpy node ls` shows "
+            "it as active there"
+        )
     if len(source.state.rows(BACKUP_TARGETS)):
         lines.append("replicas with data wait for their nodes, or for `swarmpy swarm restore --volumes`")
         lines.append("backup targets are read-only until `swarmpy backup target update --writable NAME`")

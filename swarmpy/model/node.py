@@ -227,7 +227,7 @@ class Node(Model, frozen=True):
         if not self.description.hostname or Capability.MESH in self.description.capabilities:
             return ""
         if self.description.engine_version.startswith(_RELEASES_WITHOUT_MESH):
-            return f"its release ({self.description.engine_version}) has no mesh: upgrade it"
+            return "it runs a release before 0.4, which has no mesh: upgrade it"
         # Its report was not stored, because it connected before all managers were upgraded.
         return "it cannot run WireGuard: install the package wireguard-tools, and see `swarmpy info` there"
 
@@ -242,6 +242,8 @@ class Node(Model, frozen=True):
             return "active"
         if self.mesh_problem:
             return "failed"
+        if self.state is NodeState.DOWN:
+            return "pending"
         return "prepared" if self.is_prepared_for_mesh and not self.mesh.is_active else "joining"
 
     @property

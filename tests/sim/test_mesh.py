@@ -20,6 +20,7 @@ from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import Capability, Node, NodeSpec
 from swarmpy.model.ping import PingResult, PingStatus
 from swarmpy.model.reboot import RebootStep
+from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.spec import EndpointSpec, Placement, PortSpec, ServiceMode
 from swarmpy.model.states import ModeKind, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
@@ -87,11 +88,35 @@ async def test_conversion_replaces_every_task_while_services_keep_their_data_and
     assert all(world.cluster.node(name).is_on_mesh for name in NODE_NAMES)
     assert (world.nodes_of(DATABASE), world.nodes_of(QUORUM)) == homes
     assert all_tasks(world).isdisjoint(before) and world.nodes_of("agent") == sorted(NODE_NAMES)
+    assert not any("reboot" in task.desired_reason for name in (WEB, DATABASE) for task in world.tasks_of(name))
     backends = world.cluster.backends(world.cluster.service(WEB).id)
     assert [backend.address[:9] for backend in backends] == ["10.253.0."] * 2
     device = world.cluster.workers["w1"].mesh
     assert not device.config.is_converting and not any(peer.former_address for peer in device.peers.values())
     assert await world.conditions() == set()
+
+
+@scenario
+async def test_no_member_stops_while_another_is_missing_unless_forced(world: Shop) -> None:
+    lost = world.nodes_of(QUORUM)[-1]
+    world.cluster.workers[lost].disconnect(loses_power=True)
+    await world.until(lambda: world.cluster.node(lost).state is NodeState.DOWN)
+    await start(world)
+    await world.cluster.wait(120)
+    assert len(world.nodes_of(QUORUM)) == 2 and stored(world).mesh_status.phase is MeshPhase.SWITCHING
+    assert any("--force" in world.cluster.node(name).mesh_message for name in NODE_NAMES)
+
+    await start(world, force=True)
+    await finish(world)
+    world.model.violations[:] = [one for one in world.model.violations if not one.startswith("rule 3")]  # as forced
+
+
+@scenario
+async def test_a_canary_that_awaits_promotion_survives_the_conversion(world: Shop) -> None:
+    await world.start_canary()
+    await convert(world)
+    assert world.cluster.service(WEB).release.stage is ReleaseStage.AWAITING_PROMOTION
+    assert sorted(process.image for process in world.cluster.serving(WEB)) == [shop.image(0)] * 2 + [shop.image(1)]
 
 
 @scenario
@@ -134,7 +159,7 @@ async def test_requests_that_cannot_succeed_are_refused_and_change_nothing(world
         await world.cluster.call(ADMIN, "UpdateCluster", version=stored(world).version, spec=spec)
     world.cluster.workers["w1"].downgrade()
     await world.cluster.wait(2)
-    with pytest.raises(SwarmError, match=r"node w1 cannot join the mesh: its release \(0\.3\.0\) has no mesh"):
+    with pytest.raises(SwarmError, match=r"node w1 cannot join the mesh: it runs a release before 0\.4"):
         await start(world)
     await remove(world, "w1")
     await world.reboot("w2")

@@ -13,12 +13,10 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.model.issues import Condition
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.reboot import RebootStep
-from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.spec import Placement, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState
 from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeArchive
-from swarmpy.rpc.convert import to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import MANAGER, NODE_NAMES
 from tests.sim.production.model import ADMIN, DATABASE, DEPLOYER, OPERATOR, QUORUM, WEB
@@ -196,11 +194,7 @@ async def test_a_paused_node_with_data_is_refused(world: Shop) -> None:
 
 @scenario
 async def test_a_canary_survives_the_reboot_of_its_node(world: Shop) -> None:
-    old = world.cluster.service(WEB)
-    task = replace(old.spec.task, container=replace(old.spec.task.container, image=shop.image(1)))
-    spec = replace(old.spec, task=task, release=ReleasePolicy(canary_tasks=1))
-    await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=to_proto(spec))
-    await world.until(lambda: world.cluster.service(WEB).release.stage is ReleaseStage.AWAITING_PROMOTION)
+    await world.start_canary()
     await world.reboot(*NODE_NAMES)
     await world.finish()
     assert world.cluster.service(WEB).release.stage is ReleaseStage.AWAITING_PROMOTION

@@ -75,10 +75,8 @@ def _preview(impact: MeshImpact) -> Iterator[str]:
         yield f"  - {warning}"
     for node in impact.nodes:
         if node.containers:
-            yield (
-                f"  - these standalone containers on node {node.name} keep running, but lose their connections to "
-                f"other nodes for a moment: {', '.join(node.containers)}"
-            )
+            names = ", ".join(node.containers)
+            yield f"  - these standalone containers on node {node.name} are not replaced, and keep running: {names}"
 
 
 async def _follow(session: Session, client: Client) -> None:

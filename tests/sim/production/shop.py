@@ -13,12 +13,14 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.node import ManagerStatus
 from swarmpy.model.reboot import RebootStep
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import Availability
 from swarmpy.model.task import Task
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import SimulatedCluster, simulated_cluster
-from tests.sim.production.model import ADMIN, Model
+from tests.sim.production.model import ADMIN, WEB, Model, image
 from tests.sim.production.operations import Operations
 from tests.sim.production.rules import TaskObserver
 from tests.sim.production.virtual_time import VirtualTimeLoop
@@ -79,6 +81,14 @@ class Shop:
     async def create(self, spec: ServiceSpec, name: str, **changes) -> None:
         await self.cluster.call(ADMIN, "CreateService", spec=to_proto(replace(spec, name=name, routes=(), **changes)))
         await self.cluster.wait(15)
+
+    async def start_canary(self) -> None:
+        """Release a new image of the web service, and wait until its one canary awaits promotion."""
+        old = self.cluster.service(WEB)
+        task = replace(old.spec.task, container=replace(old.spec.task.container, image=image(1)))
+        spec = replace(old.spec, task=task, release=ReleasePolicy(canary_tasks=1))
+        await self.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=to_proto(spec))
+        await self.until(lambda: self.cluster.service(WEB).release.stage is ReleaseStage.AWAITING_PROMOTION)
 
     async def change(self, table, row_id: str, **changes) -> None:
         await self.cluster.store.update(lambda tx: tx.update(table, replace(tx.get(table, row_id), **changes)))
