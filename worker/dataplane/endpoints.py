@@ -95,8 +95,10 @@ class EndpointTable:
         return task_id in self._backends
 
     def canaries(self, service_id: str) -> tuple[Backend, ...]:
-        """Return a service's canaries, including those on standby but not those that are `avoided`."""
-        return tuple(backend for backend in self._reachable(service_id) if backend.canary)
+        """Return a service's canaries, including those on standby. Unreachable ones are left out if others remain."""
+        canaries = [backend for backend in self._by_service.get(service_id, ()) if backend.canary]
+        avoided = avoided_backends(canaries, self.unreachable_nodes, self.neighbours.rows)
+        return tuple(backend for backend in canaries if backend not in avoided)
 
     def ready(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends of a service that are not starting."""

@@ -1,7 +1,8 @@
 """The choice of the backends to avoid while this node cannot reach their nodes. Pure.
 
 A node's failure detector can be wrong, and the fault can be on this side. So a backend is avoided only if others can
-replace it: ready tasks of the same version that together serve its ports and networks. With node B unreachable:
+replace it: ready tasks that together serve its ports and networks. Old tasks can replace a canary, as they do before it
+is ready, but a canary replaces no old task. With node B unreachable:
 
     tasks of the service                   avoided   why
     web.1 on A, web.2 on B                 web.2
@@ -9,11 +10,13 @@ replace it: ready tasks of the same version that together serve its ports and ne
     web.1 on A (starting), web.2 on B      none      web.1 is not ready
     web.1 on A, web.2 on B (new port)      none      only web.2 serves that port
     web.1 on A (canary), web.2 on B        none      the canary would get more than its share
+    web.1 on A, web.2 on B (canary)        web.2
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 from swarmpy.model.endpoints import Backend, Neighbour, TargetPort
 
@@ -30,7 +33,7 @@ def avoided_backends(
     usable = [one for one in backends if not (one.starting or one.node_is_down or one.node_id in unreachable_nodes)]
     avoided: list[Backend] = []
     for version in dict.fromkeys(map(_version, lost)):
-        others = [one for one in usable if _version(one) == version]
+        others = [one for one in usable if _version(one) in _replacements(version)]
         if not others:
             continue
         served = set[TargetPort | str]().union(*(_served(one, neighbours) for one in others))
@@ -45,8 +48,18 @@ def avoided_backends(
     return avoided
 
 
-def _version(backend: Backend) -> tuple[bool, bool]:
-    return backend.canary, backend.standby
+class _Version(NamedTuple):
+    canary: bool = False
+    standby: bool = False
+
+
+def _version(backend: Backend) -> _Version:
+    return _Version(backend.canary, backend.standby)
+
+
+def _replacements(version: _Version) -> set[_Version]:
+    """Return the versions that may take over this one's traffic. A canary on standby has none of the service's."""
+    return {version} if version.standby else {version, _Version()}
 
 
 def _served(backend: Backend, neighbours: Mapping[str, Neighbour]) -> set[TargetPort | str]:

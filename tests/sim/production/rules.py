@@ -6,7 +6,7 @@
 4. Success means done.
 5. Status agrees with traffic.
 6. Only a program that fails counts as a crash, never a deploy, a drain or a reboot.
-7. A node that cannot reach a peer keeps a listener for each route, and a task of each version.
+7. A node that cannot reach a peer keeps a listener for each route, and a task of each service's stable version.
 
 `operations.py` checks the parts of rules 1 and 4 that concern a single command.
 """
@@ -98,9 +98,9 @@ async def _check_rerouting(cluster: SimulatedCluster) -> None:
     """Let the entry node lose each node in turn. The managers would not notice, so this needs no operation."""
     table, routes = cluster.entry_node.endpoints, (await cluster.route_listing()).routes
 
-    def served() -> tuple[list[set[bool]], list[set[bool]]]:
+    def served() -> tuple[list[set[bool]], list[bool]]:
         listeners = [set(map(bool, cluster.responders(route.service_id, route.spec.port))) for route in routes]
-        return listeners, [{one.canary for one in table.ready(service_id)} for service_id in table.services]
+        return listeners, [any(not one.canary for one in table.ready(service_id)) for service_id in table.services]
 
     before = served()
     for name in cluster.workers:

@@ -37,7 +37,8 @@ def serving(table: EndpointTable) -> list[str]:
         ((on("a"), on("b", ports=(HTTP, METRICS))), ["a", "b"]),
         ((on("a", closed_ports=(TargetPort(90),)), on("b")), ["a", "b"]),
         ((on("a", canary=True), on("b")), ["a", "b"]),
-        ((on("a"), on("b", canary=True)), ["a", "b"]),
+        ((on("a"), on("b", canary=True)), ["a"]),
+        ((on("a"), on("b", canary=True, ports=(HTTP, METRICS))), ["a", "b"]),
         ((on("a"), on("b", canary=True), on("c", canary=True)), ["a", "c"]),
         ((on("a", canary=True, standby=True), on("b")), ["b"]),
         ((on("a", node_is_down=True), on("b")), ["b"]),
@@ -45,6 +46,13 @@ def serving(table: EndpointTable) -> list[str]:
 )
 def test_a_task_is_avoided_only_if_others_can_replace_it(backends, expected) -> None:
     assert serving(table_of(*backends)) == expected
+
+
+@pytest.mark.parametrize("standby", [False, True])
+def test_the_name_of_the_canaries_keeps_the_last_one(standby) -> None:
+    lost, other = (on(node, canary=True, standby=standby) for node in "bc")
+    assert table_of(on("a"), lost).canaries("web") == (lost,)
+    assert table_of(on("a"), lost, other).canaries("web") == (other,)
 
 
 def test_the_last_task_on_a_network_is_not_avoided() -> None:
@@ -81,13 +89,14 @@ def test_unreachable_nodes_change_neither_revision_nor_snapshot() -> None:
     ),
     st.sampled_from(["a", "ab", "abc"]),
 )
-def test_no_port_of_a_version_loses_its_last_backend(backends, lost) -> None:
+def test_no_port_loses_its_last_backend_or_its_last_old_one(backends, lost) -> None:
     def served(table: EndpointTable) -> set[tuple[int, bool]]:
         return {
-            (port.target, one.canary)
+            (port.target, is_old)
             for port in (HTTP, METRICS)
             for one in backends_for(table.backends("web"), TargetPort(port.target))
             if port in one.ports and TargetPort(port.target) not in one.closed_ports
+            for is_old in (False, not one.canary)
         }
 
     assert served(table_of(*backends, lost=lost)) == served(table_of(*backends, lost=""))
