@@ -86,7 +86,7 @@ class NodePinger:
                 requested = [(address, can_measure(node)) for node, address in targets]
                 paths = await self._measure(source.id, tested_address(source, on_mesh=on_mesh), requested)
         except SwarmError as error:
-            return [failed_node(source, error.message)]
+            return [failed_node(source, error.message, "see `swarmpy node ls` for its state")]
         return [
             judge(NodePair(source, node, spec.mesh if on_mesh or node.is_on_mesh else None), address, path, spec)
             for (node, address), path in zip(targets, paths, strict=True)

@@ -60,6 +60,11 @@ async def test_node_that_cannot_measure_has_one_result_and_is_tested_as_far_as_p
     }
 
 
+async def test_node_that_does_not_respond_points_to_its_state() -> None:
+    (result,) = await FakeNodes(failing="n2").pinger.failures([node(1), node(2)], SPEC, on_mesh=False)
+    assert result.cause.endswith("tested no pair: no response") and "swarmpy node ls" in result.fix
+
+
 async def test_one_node_is_tested_with_all_others_in_both_directions() -> None:
     nodes = [node(1), node(2), node(3)]
     assert (await FakeNodes().statuses(nodes, nodes[1])).keys() == {"n1>n2", "n2>n1", "n2>n3", "n3>n2"}
