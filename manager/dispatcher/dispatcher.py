@@ -435,9 +435,7 @@ class Dispatcher:
     async def _wake_for_endpoints(self) -> None:
         """Wake the sessions in batches. As a separate function, it keeps no ended session alive between rounds."""
         sessions = [
-            session
-            for session in self._sessions.values()
-            if session.wants_endpoints or session.has_stopping_tasks or self.endpoints.has_mesh
+            session for session in self._sessions.values() if session.wants_endpoints or session.has_stopping_tasks
         ]
         for start in range(0, len(sessions), WAKE_BATCH_SIZE):
             for session in sessions[start : start + WAKE_BATCH_SIZE]:

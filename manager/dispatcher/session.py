@@ -255,7 +255,8 @@ class WorkerSession:
         yield from self._cluster_messages(view, managers)
         yield from self._key_messages(view)
         yield from self._security_messages(view)
-        yield from self._endpoint_messages(view, endpoints)
+        if self.wants_endpoints:
+            yield from self._endpoint_messages(view, endpoints)
         if self._assignments.stopping:
             busy = tuple(sorted(t for t in self._assignments.stopping if watermark.is_busy(t)))
             state = (watermark.min_revision(endpoints.revision), busy)
@@ -277,11 +278,11 @@ class WorkerSession:
     def _endpoint_messages(self, view: StoreView, endpoints: EndpointSet) -> Iterator[pb.ManagerMessage]:
         """Yield changed endpoints. A node off the mesh gets only its peers, or it would forward in plaintext."""
         node = view.get(NODES, self.node_id)
-        if endpoints.has_mesh and (node is None or node.is_off_mesh or not self.wants_endpoints):
+        if endpoints.has_mesh and (node is None or node.is_off_mesh):
             if (peers := endpoints.peers_only()) is not self._peers_sent:
                 self._peers_sent, self._endpoints_sent = peers, 0
                 yield pb.ManagerMessage(endpoints=pb.EndpointsBatch(update=peers))
-        elif self.wants_endpoints:
+        else:
             self._peers_sent = None
             for update in endpoints.updates_since(self._endpoints_sent):
                 self._endpoints_sent = update.revision

@@ -11,10 +11,11 @@ from swarmpy.manager.maintenance import reboot_plan, reboot_requests
 from swarmpy.manager.maintenance.requests import manager_problem, summarize
 from swarmpy.manager.mesh import conversion
 from swarmpy.manager.policy.data_moves import bounded
-from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES
+from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.endpoints import Transport
 from swarmpy.model.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.node import Node
 from swarmpy.model.reboot import NodeReboot
@@ -45,6 +46,7 @@ def converting(view: StoreView, requested: MeshSpec, *, force: bool) -> Cluster:
             is_forced = status.is_forced or (force and status.phase is not MeshPhase.ACTIVE)
             return replace(cluster, mesh_status=replace(status, problems=(), is_forced=is_forced))
     mesh = with_free_range(requested, dict(_taken_ranges(view, cluster)))
+    _refuse_published_port(view, mesh.port)
     force = force or status.is_forced
     # Nodes report problems with the current settings until they have the new ones, so those are left to the loop.
     if obstacles := [*(conversion.blockers(view) if current is None else ()), *_risks(view, force)]:
@@ -78,6 +80,12 @@ def _node_impact(view: StoreView, node: Node) -> MeshNodeImpact:
         tasks={service.name: len(tasks) for service, tasks in reboot_plan.tasks_by_service(view, node)},
         containers=tuple(sorted(row.name for row in view.find(ATTACHMENTS, "node_id", node.id))),
     )
+
+
+def _refuse_published_port(view: StoreView, port: int) -> None:
+    for service in view.all(SERVICES):
+        if any((one.published, one.transport) == (port, Transport.UDP) for one in service.spec.endpoint.ports):
+            raise precondition(f"service {service.name} publishes port {port}/udp: choose another one with --mesh-port")
 
 
 def _risks(view: StoreView, force: bool) -> Iterator[str]:

@@ -224,7 +224,8 @@ class Node(Model, frozen=True):
             return self.mesh.problem
         if self.description.mesh is not None and self.description.mesh.problem:
             return self.description.mesh.problem
-        if not self.description.hostname or Capability.MESH in self.description.capabilities:
+        capabilities = self.description.capabilities
+        if Capability.MESH in capabilities or Capability.PROCESS not in capabilities:  # or it is new, or shutting down
             return ""
         if self.description.engine_version.startswith(_RELEASES_WITHOUT_MESH):
             return "it runs a release before 0.4, which has no mesh: upgrade it"

@@ -151,6 +151,10 @@ async def test_requests_that_cannot_succeed_are_refused_and_change_nothing(world
         await start(world, address_range="10.253.0.0/16")
     with pytest.raises(SwarmError, match="would hide public addresses"):
         await start(world, address_range="8.8.0.0/16")
+    vpn = EndpointSpec(ports=(PortSpec(target=51820, published=51820, transport=Transport.UDP),))
+    await world.create(shop.initial_spec(WEB), "vpn", endpoint=vpn)
+    with pytest.raises(SwarmError, match="service vpn publishes port 51820/udp"):
+        await start(world, port=51820)
     with pytest.raises(SwarmError) as refused:
         await world.cluster.call(OPERATOR, "ConvertToMesh")
     assert refused.value.code is Code.PERMISSION_DENIED

@@ -56,6 +56,12 @@ def test_an_admitted_node_keeps_its_address_with_a_new_key_and_its_key_with_a_pr
     assert plan(reporting(admitted("a", 7), problem="wg was removed")) == {}
 
 
+def test_a_node_that_is_shutting_down_has_no_mesh_problem() -> None:
+    running = NodeDescription(hostname="a", engine_version="0.4.0", capabilities=(Capability.PROCESS,))
+    assert "wireguard-tools" in Node("a", description=running).mesh_problem
+    assert not Node("a", description=replace(running, capabilities=(Capability.DATA_PLANE,))).mesh_problem
+
+
 def test_a_tiny_mtu_is_refused_instead_of_lowering_that_of_all_nodes() -> None:
     assert "MTU of 576" in plan(new("a", underlay_mtu=576))["a"].problem
 
