@@ -161,7 +161,8 @@ class Internet:
 
     def _create_router(self, name: str) -> None:
         self._spaces.create(name)
-        enable = "for f in /proc/sys/net/ipv[46]/conf/all/forwarding; do echo 1 >$f; done"
+        # Like a provider, it drops packets whose source is not an address of their sender.
+        enable = "cd /proc/sys/net; for f in ipv[46]/conf/all/forwarding ipv4/conf/all/rp_filter; do echo 1 >$f; done"
         subprocess.run(["nsenter", f"--net={self._spaces.path(name)}", "sh", "-ec", enable], check=True)
 
     def _nft(self, name: str, rules: str) -> None:
