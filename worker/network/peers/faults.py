@@ -51,12 +51,16 @@ class PeerFaultFinder:
         return tuple(sorted(live, key=lambda fault: -fault.duration_s)[:MAX_PEER_FAULTS])
 
     async def run(self, responder: EchoResponder) -> None:
-        """Run until cancelled."""
+        """Run until cancelled. A service that publishes the tests' port gets it, and the tests pause."""
         with contextlib.closing(responder):
             while True:
-                responder.listen_on(self._monitor.own_addresses)
-                if (peer := self._next_peer()) is not None:
-                    await self._test(peer)
+                if self._monitor.echo_port_publishers:
+                    responder.listen_on(())
+                    self._black_holes.clear()
+                else:
+                    responder.listen_on(self._monitor.own_addresses)
+                    if (peer := self._next_peer()) is not None:
+                        await self._test(peer)
                 await self._clock.sleep(TEST_INTERVAL_S)
 
     def _next_peer(self) -> tuple[str, str] | None:

@@ -11,9 +11,9 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.addresses import is_ip_address
+from swarmpy.addresses import ECHO_PORT, is_ip_address
 from swarmpy.clock import Clock
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, Transport
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.detector import FailureDetector
 
@@ -45,6 +45,7 @@ class PeerMonitor:
         nodes: the rows of all nodes, including this one.
         addresses: the addresses of the peers that are probed, by node ID.
         drops: how often each current peer has been dropped, by node ID.
+        echo_port_publishers: the IDs of the services that publish the UDP port of the MTU test.
     """
 
     busy: frozenset[str] = frozenset()
@@ -77,6 +78,7 @@ class PeerMonitor:
         self.addresses: dict[str, str] = {}
         self.unreachable: frozenset[str] = frozenset()
         self.drops: Counter[str] = Counter()
+        self.echo_port_publishers: set[str] = set()
 
     def reset(self, on_applied: Callable[[], None]) -> None:
         self.applied = 0
@@ -88,6 +90,17 @@ class PeerMonitor:
             rows = kept | {row.node_id: row for row in update.nodes}
             self.nodes = {node_id: row for node_id, row in rows.items() if node_id not in update.removed_nodes}
             self._nodes_changed.set()
+        self._follow_services(update)
+
+    def _follow_services(self, update: EndpointsUpdate) -> None:
+        if update.complete:
+            self.echo_port_publishers.clear()
+        for service in update.services:
+            if any(port.published == ECHO_PORT and port.transport is Transport.UDP for port in service.ports):
+                self.echo_port_publishers.add(service.service_id)
+            else:
+                self.echo_port_publishers.discard(service.service_id)
+        self.echo_port_publishers.difference_update(update.removed_services)
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
         """Do nothing: the forwarder passes this monitor's own result on to all its tables."""

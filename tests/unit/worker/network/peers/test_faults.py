@@ -7,7 +7,8 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.addresses import ECHO_PORT
+from swarmpy.model.endpoints import EndpointsUpdate, ServiceEndpoint, ServicePort, Transport
 from swarmpy.model.mesh import MeshPeer
 from swarmpy.model.ping import PathMtu
 from swarmpy.worker.network.peers.echo import EchoResponder
@@ -52,4 +53,24 @@ async def test_faults_follow_silence_and_black_holes(tmp_path: Path) -> None:
         assert responder.addresses == {OWN.address, "10.253.0.1"}
         mtus[C.address] = WORKS
         assert await faults_after(10) == []
+        task.cancel()
+
+
+async def test_service_that_publishes_the_echo_port_gets_it_and_no_test_datagrams(tmp_path: Path) -> None:
+    tested: list[str] = []
+
+    async def measure_mtu(source: str, address: str) -> PathMtu | None:
+        tested.append(address)
+        return WORKS
+
+    async with running(tmp_path) as rig, asyncio.TaskGroup() as group:
+        media = ServiceEndpoint("media", "media", ports=(ServicePort(7, ECHO_PORT, Transport.UDP),))
+        rig.monitor.apply_update(EndpointsUpdate(2, services=(media,)))
+        finder, responder = PeerFaultFinder(rig.monitor, measure_mtu, rig.clock), FakeResponder()
+        task = group.create_task(finder.run(cast("EchoResponder", responder)))
+        await rig.clock.advance(3)
+        assert not responder.addresses and not tested
+        rig.monitor.apply_update(EndpointsUpdate(3, removed_services=("media",)))
+        await rig.clock.advance(3)
+        assert responder.addresses == {OWN.address} and tested
         task.cancel()
