@@ -100,7 +100,7 @@ class CertificateAuthority:
         # A retry skips `count_use`, so it must not be able to name a request that was made with another token.
         node_id = await self._store.update(change, request_id=request_id + accepted.row_id)
         issued = self._issue(cluster, csr_pem, CertificateSubject(cluster.id, node_id, role), takes_chain)
-        is_mesh_required = cluster.spec.mesh is not None and cluster.mesh_status.phase is MeshPhase.ACTIVE
+        is_mesh_required = cluster.spec.mesh is not None and cluster.mesh_status.phase is not MeshPhase.PREPARING
         return replace(issued, is_mesh_required=is_mesh_required)
 
     def renew(self, holder: CertificateSubject, csr_pem: bytes, *, takes_chain: bool = True) -> IssuedNodeCertificate:

@@ -81,7 +81,7 @@ class MeshConverter:
         shown = conversion.bounded_problems(problems)
         self._reported = spec, shown
         if shown != stored:
-            await self._store.update(partial(_report, spec, shown))
+            await self._store.update(partial(_report, spec, stored, shown))
         return retry_s
 
     async def _broken_pairs(self, view: StoreView) -> list[str]:
@@ -115,7 +115,8 @@ def _start_switching(spec: MeshSpec | None, tested: Mapping[str, tuple[str, str]
         tx.update(CLUSTERS, replace(cluster, mesh_status=status))
 
 
-def _report(spec: MeshSpec | None, problems: tuple[str, ...], tx: Transaction) -> None:
+def _report(spec: MeshSpec | None, before: tuple[str, ...], problems: tuple[str, ...], tx: Transaction) -> None:
+    """Store a test's problems, unless a request has come during the test. They may have been fixed by then."""
     cluster = get_cluster(tx)
-    if cluster.spec.mesh == spec:
+    if (cluster.spec.mesh, cluster.mesh_status.problems) == (spec, before):
         tx.update(CLUSTERS, replace(cluster, mesh_status=replace(cluster.mesh_status, problems=problems)))

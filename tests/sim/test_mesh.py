@@ -145,6 +145,21 @@ async def test_a_broken_pair_stops_the_conversion_before_any_task_is_touched(wor
 
 
 @scenario
+async def test_a_repeated_request_does_not_get_the_result_of_an_earlier_test(world: Shop) -> None:
+    broken = PingResult("w1", "w1", PingStatus.UNREACHABLE, "w2", "w2", cause="no answer", fix="open the port")
+    world.cluster.broken_pairs, world.cluster.pair_test_s = [broken], 10.0
+    await start(world)
+    await world.cluster.wait(GRACE_S / 2 + 5)
+    world.cluster.broken_pairs = [replace(broken, cause="still no answer")]
+    await world.cluster.wait(GRACE_S / 2)  # the first problem is stored, and another test is under way
+    assert stored(world).mesh_status.problems == ("no answer: open the port",)
+
+    world.cluster.broken_pairs = []
+    await start(world)
+    await finish(world, lambda: not stored(world).mesh_status.problems)
+
+
+@scenario
 async def test_requests_that_cannot_succeed_are_refused_and_change_nothing(world: Shop) -> None:
     await world.cluster.call(ADMIN, "CreateNetwork", spec=to_proto(NetworkSpec(name="lan", subnet="10.253.1.0/24")))
     with pytest.raises(SwarmError, match=r"overlaps the subnet 10\.253\.1\.0/24 of network lan"):

@@ -74,6 +74,7 @@ class SimulatedCluster:
         self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
         self.raft, self._observer = FakeGroup(), observer
         self.broken_pairs: list[PingResult] = []
+        self.pair_test_s = 0.0
         self._term: list[asyncio.Task] = []
 
     async def elect_leader(self) -> None:
@@ -124,7 +125,10 @@ class SimulatedCluster:
         return worker
 
     async def _test_pairs(self, nodes: Sequence[Node], spec: ClusterSpec) -> list[PingResult]:
-        return self.broken_pairs
+        found = self.broken_pairs
+        if self.pair_test_s:
+            await self.clock.sleep(self.pair_test_s)
+        return found
 
     async def _order_reboot(self, node_id: str, boot_id: str) -> str:
         return self.workers[node_id].order_reboot(boot_id)

@@ -27,7 +27,7 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.mesh import MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.bootstrap import MAX_FRAME_BYTES, read_frame
 from swarmpy.security.identity import Identity
@@ -114,6 +114,10 @@ async def test_only_a_swarm_with_a_mesh_refuses_a_node_that_cannot_take_part() -
             await join_without_wg(request_id="b", mesh_problem="install wg")
         assert list(door.store.view().all(NODES)) == before
         assert (await join(door.address, door.worker_token)).is_mesh_required
+        for phase, is_required in ((MeshPhase.PREPARING, False), (MeshPhase.SWITCHING, True)):
+            converting = replace(get_cluster(door.store.view()), mesh_status=MeshStatus(phase=phase))
+            await door.store.update(lambda tx, row=converting: tx.update(CLUSTERS, row))
+            assert (await join_without_wg(request_id=phase.name)).is_mesh_required is is_required
 
 
 async def test_the_worker_token_admits_a_worker() -> None:
