@@ -15,6 +15,7 @@ from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.maintenance.drain_impact import drain_impact
 from swarmpy.manager.policy.data_moves import node_warnings, replica_data
+from swarmpy.manager.policy.pair_advice import promotion_warnings
 from swarmpy.manager.policy.swarm_images import describe_last_copies
 from swarmpy.manager.policy.volume_users import only_copies
 from swarmpy.manager.store.interface import ApiStore
@@ -63,7 +64,9 @@ class NodesApi:
         view = self._store.view()
         node = find_node(view, ref)
         if spec is not None:
-            return node_warnings(view, node, replace(node, spec=spec))
+            is_promotion = spec.role is NodeRole.MANAGER and node.spec.role is NodeRole.WORKER
+            unreachable = promotion_warnings(node) if is_promotion else []
+            return [*node_warnings(view, node, replace(node, spec=spec)), *unreachable]
         return [*node_warnings(view, node, None), *filter(None, [describe_last_copies(view, node)])]
 
     def drain_impact(self, ref: str, *, moves_volumes: bool) -> DrainImpact:

@@ -1,4 +1,4 @@
-"""The cause and the fix of a broken pair of nodes, for both `node ping` and the issues. Pure."""
+"""The cause and the fix of a broken pair of nodes, for `node ping`, the issues and promotions. Pure."""
 
 from __future__ import annotations
 
@@ -79,6 +79,16 @@ def explain_blocked_udp(pair: NodePair) -> tuple[str, str]:
         f"{source} gets no answer from {target} at port {ECHO_PORT}/udp, so the MTU is unknown",
         f"open {where} on {target}, and check that no other program there uses port {ECHO_PORT}/udp",
     )
+
+
+def promotion_warnings(node: Node) -> list[str]:
+    """Return a warning if the other managers are unlikely to reach a worker once it is promoted."""
+    if not _is_behind_nat(node):
+        return []
+    return [
+        f"node {node.name} is behind NAT, so the other managers may not reach it at {node.addr}; if `swarmpy node ls` "
+        f"keeps showing it as Unreachable, demote it, and join it again with --advertise-addr {node.observed_addr}"
+    ]
 
 
 def _endpoints(node: Node) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ from swarmpy.model.ping import PingResult, PingStatus
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.spec import EndpointSpec, Placement, PortSpec, ServiceMode
-from swarmpy.model.states import ModeKind, NodeState
+from swarmpy.model.states import ModeKind, NodeRole, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import MANAGER, NODE_NAMES
@@ -271,6 +271,15 @@ async def test_older_nodes_and_cloned_keys_are_kept_off_the_mesh(world: Shop) ->
     clone.mesh.key, clone.mesh.underlay_mtu = key_of("clone"), 1400
     await world.until(lambda: world.cluster.node("clone").is_on_mesh)
     assert world.cluster.workers["w2"].mesh.config.mtu == 1320
+
+
+@scenario
+async def test_promoting_a_worker_behind_nat_gives_a_warning(world: Shop) -> None:
+    await world.change(NODES, "w1", observed_addr="192.0.2.1")
+    for name, is_behind_nat in (("w1", True), ("w2", False)):
+        spec = to_proto(replace(world.cluster.node(name).spec, role=NodeRole.MANAGER))
+        impact = await world.cluster.call(ADMIN, "GetNodeImpact", ref=name, spec=spec)
+        assert ("--advertise-addr 192.0.2.1" in "".join(impact.warnings)) is is_behind_nat
 
 
 @scenario
