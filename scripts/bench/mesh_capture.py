@@ -16,7 +16,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import socket
-import subprocess
 import sys
 import tempfile
 import threading
@@ -38,7 +37,15 @@ from swarmpy.model.upgrade import UpgradeState
 from swarmpy.worker.network.link import names
 from swarmpy.worker.runtime import node_key
 from tests.support.installations import InstalledCluster, installed_cluster, make_release
-from tests.support.marked_traffic import CLIENT, TrafficPath, capturing, lost_sizes, run_on, start_paths, wait_for_paths
+from tests.support.marked_traffic import (
+    TrafficPath,
+    capturing,
+    lost_sizes,
+    run_on,
+    set_mtu,
+    start_paths,
+    wait_for_paths,
+)
 
 NODES: Final = 3
 SIZES_BYTES: Final = {socket.SOCK_STREAM: (200, 3000, 64000), socket.SOCK_DGRAM: (200, 1400, 4000)}
@@ -102,13 +109,6 @@ class Faults:
         await self._cluster.manager.cli("node", "rm", "--force", self._cluster[-1].name)
 
 
-def make_hosts(mtu: int) -> Namespaces:
-    hosts = Namespaces()
-    for number in (*range(1, NODES + 1), CLIENT):
-        subprocess.run([*hosts.locate(number).nsenter, "ip", "link", "set", "eth0", "mtu", str(mtu)], check=True)
-    return hosts
-
-
 @asynccontextmanager
 async def under_load(paths: Sequence[TrafficPath]) -> AsyncIterator[Counter[tuple[str, bool]]]:
     """Exchange markers on all paths. Yield the exchanges by path and success, which are counted on exit."""
@@ -132,7 +132,8 @@ async def under_load(paths: Sequence[TrafficPath]) -> AsyncIterator[Counter[tupl
 
 async def measure(directory: Path, mtu: int, seconds: float, *, mesh: bool) -> bool:
     """Run the phases, print the results, and return whether they are as they must be."""
-    hosts = make_hosts(mtu)
+    hosts = Namespaces()
+    set_mtu(hosts, NODES, mtu)
     old, new = make_release(directory / "old", __version__), make_release(directory / "new", "99.0.0")
     spec = ClusterSpec(mesh=MeshSpec() if mesh else None)
     rows: list[Row] = []

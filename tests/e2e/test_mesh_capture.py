@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from scripts.cluster import Namespaces, until
 from swarmpy.model.mesh import MeshSpec
-from tests.support.marked_traffic import capturing, lost_sizes, run_on, start_paths, wait_for_paths
+from tests.support.marked_traffic import capturing, lost_sizes, run_on, set_mtu, start_paths, wait_for_paths
 from tests.support.swarm import Swarm
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("mesh", "tcpdump", "haproxy")]
@@ -22,8 +22,7 @@ async def test_no_path_is_plaintext_and_all_sizes_arrive_after_the_mtu_shrinks()
     async with swarm:
         with capturing(hosts, swarm.root / "capture") as capture:
             paths = await start_paths(swarm, hosts, encrypted=True)
-            for node in swarm.nodes:
-                run_on(node, "ip", "link", "set", "eth0", "mtu", "1400")
+            set_mtu(hosts, len(swarm.nodes), 1400)
             client = next(path.source for path in paths if "overlay" in path.name)
 
             async def has_smaller_mtu() -> bool:

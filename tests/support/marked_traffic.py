@@ -140,6 +140,12 @@ async def _running_task(cluster: Cluster, service: str, node: str) -> Task:
     return await until(poll, what=f"{service} runs on {node}")
 
 
+def set_mtu(hosts: Namespaces, nodes: int, mtu: int) -> None:
+    """Set the MTU of the links of this many nodes, and of the client's machine."""
+    for number in (*range(1, nodes + 1), CLIENT):
+        subprocess.run([*hosts.locate(number).nsenter, "ip", "link", "set", "eth0", "mtu", str(mtu)], check=True)
+
+
 def run_on(node: Node, *command: str) -> str:
     """Run a program on a node's machine, and return its output."""
     return subprocess.run([*node.location.nsenter, *command], check=True, stdout=subprocess.PIPE, text=True).stdout
