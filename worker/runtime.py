@@ -322,11 +322,15 @@ class TaskRuntime:
     def _make_networks(self) -> NodeNetworks:
         from swarmpy.worker.network.link.paths import NodeNetworkConfig, load_vxlan_port
         from swarmpy.worker.network.networks import NodeNetworks
+        from swarmpy.worker.network.view import ipv4_addresses
         from swarmpy.worker.network.wiring import no_macvlan_parent
 
         state_dir, local = self._node_env.state_dir, self.local_networks
         port = self._node_file.data_path_port or load_vxlan_port(state_dir)
-        config = NodeNetworkConfig(state_dir, node_key(state_dir), IPv4Address(self._node_env.data_addr), port)
+        underlay = next(iter(ipv4_addresses([self._node_env.underlay_addr])), None)
+        config = NodeNetworkConfig(
+            state_dir, node_key(state_dir), IPv4Address(self._node_env.data_addr), port, underlay
+        )
         return NodeNetworks(
             config,
             names=self.names,

@@ -278,7 +278,7 @@ class HostNetwork:
 
     def _router(self, wiring: TaskNetworkConfig) -> str:
         """Return the task's LAN router, or "" if that is this node, which a macvlan cannot reach."""
-        return "" if wiring.router == str(self._config.data_address) else wiring.router
+        return "" if wiring.router == str(self._config.public_address) else wiring.router
 
     def _update_task_sets(self, *wirings: TaskNetworkConfig) -> None:
         """Update the host table's sets of tasks on the default bridge, and of tasks that route via a LAN."""

@@ -66,6 +66,10 @@ class NetworkThread:
         return self._requested.is_set()
 
     @property
+    def is_open(self) -> bool:
+        return self._machine is not None
+
+    @property
     def problems(self) -> tuple[str, ...]:
         """Messages describing known problems that block task traffic."""
         return () if self._machine is None else self._machine.problems

@@ -161,17 +161,16 @@ class NodeNetworks:
     async def set_mesh(self, mesh: MeshLayout | None) -> None:
         """Install or change the mesh's guards, and adapt the networks to it. None removes the guards.
 
-        Call this before the device is created, and with None only after it was deleted.
+        Call this before the device is created and then periodically, and with None only after it was deleted.
 
         Raises:
             SwarmError: the kernel rejects a change. Call it again later.
         """
         await self._guards.set_layout(mesh)
-        if mesh != self._networks_mesh and self._thread.is_requested:
-            await self._thread.open()
+        if mesh != self._networks_mesh and self._thread.is_open:  # the mesh must not wait for the tasks' networks
             wirings = [row for row in self._records.rows.values() if row.task_id not in self._rewiring | self._leaving]
             await self._thread.submit(lambda machine: machine.set_mesh(mesh, wirings))
-        self._networks_mesh = mesh
+            self._networks_mesh = mesh
 
     async def run(self) -> None:
         """Maintain links and tables until cancelled. They stay in the kernel afterwards."""
@@ -447,9 +446,8 @@ class NodeNetworks:
         with suppress(OSError):  # a full disk; the first attach creates it or fails
             self._config.wiring.mkdir(parents=True, exist_ok=True)
         pools = read_node_file(self._config.state_dir).address_pools
-        machine = HostNetwork(
-            self._config, self._clock, self._rng, self._subnet_constraints(pools), self._guards.layout
-        )
+        self._networks_mesh = mesh = self._guards.layout
+        machine = HostNetwork(self._config, self._clock, self._rng, self._subnet_constraints(pools), mesh)
         machine.kernel_ports.respects_firewalls = self._respects_firewalls
         machine.set_gateways(frozenset(self._gateways()))
         machine.ipsec.set_keys(self.keys.ring)

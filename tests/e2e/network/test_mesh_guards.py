@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import socket
 from collections.abc import Iterator
@@ -11,14 +12,17 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.clock import SystemClock
 from swarmpy.model.endpoints import Transport
 from swarmpy.worker.machine import routes
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
+from swarmpy.worker.network.mesh.guard_sync import MeshGuardSync
 from swarmpy.worker.network.mesh.guards import install_guards, remove_guards
 from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.ingress import DnatTarget, IngressNftTable, IngressPort
+from swarmpy.worker.network.view import NetworkView
 from tests.support.netlab import Namespace, tcp_probe, tcp_server, udp_probe, udp_server
 from tests.support.nft_host import HOST, KEY, OUTSIDE, HostLab
 
@@ -171,6 +175,14 @@ def test_other_input_firewall_is_reported_until_it_has_the_rule(lab: MeshLab) ->
     assert message.endswith(f'add to it: iifname "{DEVICE}*" accept')
     lab.host.run("nft", 'add rule inet own in iifname "spmesh*" accept')
     assert lab.guard() == ()
+
+
+def test_a_worker_that_started_after_leaving_removes_the_guards(lab: MeshLab) -> None:
+    before = lab.host.ruleset(), lab.host.run("ip", "route")
+    lab.guard()
+    guards = MeshGuardSync(KEY, None, lambda: NetworkView(HOST), lambda: None, SystemClock())
+    lab.host.call(lambda: asyncio.run(guards.set_layout(None)))  # new threads inherit the namespace
+    assert (lab.host.ruleset(), lab.host.run("ip", "route")) == before
 
 
 def test_removal_forgets_flows_that_were_forwarded_into_the_mesh(lab: MeshLab) -> None:

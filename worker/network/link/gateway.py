@@ -142,7 +142,7 @@ class EgressLinkManager:
         veth = VethPair(inner, address, gateway.address.ip, derive_mac_address(address.ip), self._mtu, namespace)
         name = names.host_end(self._config.key, task_id)
         # If the default route is via a LAN, route the node's address here: a macvlan cannot reach its parent.
-        routed = _DEFAULT if default_route else IPv4Network(self._config.data_address)
+        routed = _DEFAULT if default_route else IPv4Network(self._config.public_address)
         index = configure(
             self._rtnl, veth, name, beyond=None if routed.is_loopback else routed, homes=homes, mesh=self.mesh
         )

@@ -57,12 +57,19 @@ class NodeNetworkConfig:
         key: 12 hexadecimal digits derived from the state directory.
         data_address: the address to which other nodes send VXLAN packets.
         vxlan_port: the cluster-wide UDP port of unencrypted networks.
+        underlay_address: the node's own IPv4 address, if `data_address` is its mesh address.
     """
 
     state_dir: Path
     key: str
     data_address: IPv4Address
     vxlan_port: int = VXLAN_PORT
+    underlay_address: IPv4Address | None = None
+
+    @property
+    def public_address(self) -> IPv4Address:
+        """The address at which other machines on the node's networks reach it."""
+        return self.underlay_address or self.data_address
 
     def tunnel_port(self, *, encrypted: bool) -> int:
         """Return the VXLAN UDP port for encrypted or unencrypted networks."""

@@ -70,7 +70,7 @@ class MeshGuardSync:
         async with self._kernel:
             if layout is not None and (layout != self.layout or not self._is_installed):
                 await self._install(layout)
-            elif layout is None and self.layout is not None:
+            elif layout is None:  # even if none is known: a node restarts between leaving and this call
                 from swarmpy.worker.network.mesh.guards import remove_guards
 
                 await run_to_completion(asyncio.to_thread(remove_guards, self._key))
