@@ -20,6 +20,9 @@ ECHO_PORT: Final = PROBE_PORTS[-1]
 """The UDP port at which a node acknowledges the datagrams that test the path MTU."""
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
+_PRIVATE_RANGES: Final = tuple(
+    map(ipaddress.ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,12 @@ def is_ip_address(text: str) -> bool:
 def is_reachable_address(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
     """Return whether an address is of a kind that other machines can send to."""
     return not (address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified)
+
+
+def is_private_address(text: str) -> bool:
+    """Return whether an IP address is meant for one site. Unlike `is_private`, this includes carrier-grade NAT."""
+    address = ipaddress.ip_address(text)
+    return any(address in subnet for subnet in _PRIVATE_RANGES)
 
 
 def is_data_path_port(port: int) -> bool:

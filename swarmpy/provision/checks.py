@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address
+from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address, is_private_address
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.mesh import MeshSpec
@@ -23,7 +23,6 @@ REQUIRED_PACKAGES: Final = ("containerd", "runc")
 """Without the other packages, a node runs and reports the feature that it lacks."""
 MESH_PACKAGES: Final = ("nftables", "wireguard-tools", "wireguard-go")
 MAX_QUOTE_LENGTH: Final = 80
-_PRIVATE_RANGES: Final = ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")
 
 
 class HostFacts(msgspec.Struct, frozen=True):
@@ -117,7 +116,7 @@ def own_address(facts: HostFacts, name: str) -> str:
 
 def is_public_ipv4(text: str) -> bool:
     is_ipv4 = is_ip_address(text) and ":" not in text
-    return is_ipv4 and not find_overlap(text, {subnet: subnet for subnet in _PRIVATE_RANGES})
+    return is_ipv4 and not (is_private_address(text) or ipaddress.ip_address(text).is_loopback)
 
 
 def nat_address(facts: HostFacts, address: str, login_addresses: Sequence[str]) -> str:

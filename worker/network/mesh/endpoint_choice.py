@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, ip_address, ip_network
 from typing import Final
 
-from swarmpy.addresses import Address, is_reachable_address
+from swarmpy.addresses import Address, is_private_address, is_reachable_address
 from swarmpy.model.mesh import MeshConfig, MeshPeer
 from swarmpy.worker.network.mesh.wg_config import PeerStatus
 
@@ -28,9 +28,6 @@ ATTEMPT_S: Final = 1.5
 KEEPALIVE_S: Final = 20
 """Below the 30 s for which Linux and many routers keep an idle UDP mapping."""
 _KEEPALIVE_BYTES: Final = 32
-_PRIVATE_RANGES: Final = tuple(
-    map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
-)
 
 
 def is_usable_endpoint(host: str, address_range: str) -> bool:
@@ -55,7 +52,7 @@ def rank_candidates(peer: MeshPeer, own: MeshPeer, config: MeshConfig, routed: S
     is_at_other_site = bool(peer.observed_endpoint) and not is_behind_same_nat
 
     def rank(host: str) -> int:
-        if not _is_private(host):
+        if not is_private_address(host):
             return 1
         is_routed = any(ip_address(host) in subnet for subnet in routed)
         return 0 if is_behind_same_nat or (is_routed and not is_at_other_site) else 2
@@ -70,13 +67,10 @@ def keepalive_s(own: MeshPeer, candidates: Sequence[str]) -> int:
 
     The leader sees no NAT in front of a node at its own site, but a private address reaches a public one only by NAT.
     """
-    leaves_site = bool(candidates) and not _is_private(candidates[0]) and all(map(_is_private, own.endpoints))
+    leaves_site = (
+        bool(candidates) and not is_private_address(candidates[0]) and all(map(is_private_address, own.endpoints))
+    )
     return KEEPALIVE_S if own.observed_endpoint or leaves_site else 0
-
-
-def _is_private(host: str) -> bool:
-    address = ip_address(host)
-    return any(address in private for private in _PRIVATE_RANGES)
 
 
 def to_endpoints(hosts: Sequence[str], port: int) -> tuple[str, ...]:
