@@ -122,7 +122,8 @@ def host_mode_ports(host_ports: Iterable[HostPort], ports: Iterable[ServicePort]
     """
     published = {(port.target, port.transport) for port in ports if port.mode is PublishMode.HOST}
     found = [port for port in host_ports if (port.target, port.transport) in published]
-    bound = {port.target_port for port in found if port.address}
+    # On the mesh, a port that is bound to one address has a private twin without an address.
+    bound = {port.target_port for port in found if port.address not in ("", WILDCARD_ADDRESS)}
     return tuple(port for port in found if port.address or port.target_port not in bound)
 
 
