@@ -106,8 +106,7 @@ class EgressLinkManager:
             log.warning("arp_table_resize_failed", error=error.message)
         subnet = self._choose_subnet()
         self._leases = self._lease_directory.read(subnet)
-        links = [messages.read_link(row) for row in self._rtnl.dump(messages.dump(messages.GET_LINK))]
-        self._mtu = mtu.for_egress(self._routes(), links)
+        self._mtu = self._egress_mtu()
         self._gateway = EgressGateway(
             self._device, self._prefix, IPv4Interface((self._leases.gateway, subnet.prefixlen))
         )
@@ -204,6 +203,13 @@ class EgressLinkManager:
         if index := self._rtnl.find(self._device):
             self._rtnl.run(messages.delete_link(index, self._device))
         self._gateway = None
+
+    def _egress_mtu(self) -> int:
+        """Return the egress links' MTU. The mesh does not lower it, because tasks get a route with the mesh's MTU."""
+        every_link = map(messages.read_link, self._rtnl.dump(messages.dump(messages.GET_LINK)))
+        links = [link for link in every_link if link.name != names.mesh(self._config.key)]
+        addresses = map(messages.read_address, self._rtnl.dump(messages.dump(messages.GET_ADDRESS)))
+        return mtu.for_egress(self._routes(), links, mtu.for_address(self._config.data_address, addresses, links))
 
     def _choose_subnet(self) -> IPv4Network:
         """Choose an unused subnet, create the gateway device with it, and return it.

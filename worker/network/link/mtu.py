@@ -34,11 +34,16 @@ def for_address(address: IPv4Address, addresses: Iterable[tuple[int, IPv4Interfa
     return min(found, default=ETHERNET)
 
 
-def for_egress(routes: Iterable[Route], links: Iterable[Link]) -> int:
-    """Return the MTU of a task's egress link: that of the host's default route, at most 1500."""
+def for_egress(routes: Iterable[Route], links: Iterable[Link], underlay: int = ETHERNET) -> int:
+    """Return the MTU of a task's egress link: that of the host's default route, at most 1500.
+
+    Args:
+        underlay: the MTU of the link to other nodes, which is a limit too. A program there that connects to its own
+            node's published port has a loopback route, so only the task's MSS keeps its packets small enough.
+    """
     mtus = {link.index: link.mtu for link in links}
     found = [mtus[route.index] for route in routes if route.destination.prefixlen == 0 and route.index in mtus]
-    return max(MIN_MTU, min([*found, ETHERNET]))
+    return max(MIN_MTU, min([*found, underlay, ETHERNET]))
 
 
 def for_network(wanted: int, underlay: int, *, tunnelled: bool, encrypted: bool = False) -> int:

@@ -34,6 +34,11 @@ def test_egress_mtu_follows_the_default_route() -> None:
     assert mtu.for_egress([Route(anywhere, 0)], LINKS) == 1500
 
 
+def test_egress_mtu_fits_a_smaller_link_to_other_nodes() -> None:
+    assert mtu.for_egress([Route(IPv4Network("0.0.0.0/0"), 3)], LINKS, underlay=1400) == 1400
+    assert mtu.for_egress([], LINKS, underlay=9000) == 1500
+
+
 @pytest.mark.parametrize(
     ("wanted", "underlay", "tunnelled", "size"),
     [
