@@ -104,6 +104,8 @@ def deploy(
     """Deploy a new stack or update an existing one."""
     from swarmpy.cli.stack.deploy import deploy_stack
     from swarmpy.cli.stack.images import StackImages
+    from swarmpy.cli.stack.request import DeployRequest
+    from swarmpy.stack.configs_secrets import load_data
 
     loaded = _load(session, files, profiles)
     desired = _convert(session, loaded, name, strict=strict, build=build)
@@ -113,7 +115,8 @@ def deploy(
     def resolver_factory(client: Client) -> ServiceImageResolver:
         return ServiceImageResolver(session, client, policy, with_auth=with_auth)
 
-    deploy_stack(session, name, desired, resolver_factory, images, prune=prune, detach=detach, quiet=quiet)
+    data = load_data(desired.data)
+    deploy_stack(session, DeployRequest(name, desired, data, images, resolver_factory, prune, strict, detach, quiet))
 
 
 @stack.command()
@@ -143,19 +146,19 @@ def plan(
     """
     from swarmpy.cli.stack.images import StackImages
     from swarmpy.cli.stack.plan import show_plan
+    from swarmpy.cli.stack.request import DeployRequest
+    from swarmpy.stack.configs_secrets import load_data
 
     loaded = _load(session, files, profiles)
     desired = _convert(session, loaded, name, strict=strict, build=build)
     images = StackImages(session, name, loaded.directory, build=build, builder=builder, upload=False, quiet=False)
     policy = parse_choice(resolve_image, ResolveImagePolicy)
-    return 2 * show_plan(
-        session,
-        name,
-        desired,
-        lambda client: ServiceImageResolver(session, client, policy, with_auth=False),
-        images,
-        prune=prune,
-    )
+
+    def resolver_factory(client: Client) -> ServiceImageResolver:
+        return ServiceImageResolver(session, client, policy, with_auth=False)
+
+    data = load_data(desired.data)
+    return 2 * show_plan(session, DeployRequest(name, desired, data, images, resolver_factory, prune, strict))
 
 
 @stack.command()
@@ -268,7 +271,7 @@ def services(session: Session, filters: Sequence[str], format_: str, quiet: bool
 @click.pass_obj
 def rm(session: Session, names: Sequence[str], detach: bool, volumes: bool, yes: bool) -> int:
     """Remove stacks, and wait until their tasks are removed."""
-    from swarmpy.cli.stack.deploy import remove_stacks
+    from swarmpy.cli.stack.remove import remove_stacks
     from swarmpy.cli.stack.volumes import remove_stacks_with_volumes
 
     if volumes and detach:

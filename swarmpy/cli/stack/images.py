@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -14,7 +14,7 @@ from swarmpy.client import ServiceFilter
 from swarmpy.errors import precondition
 from swarmpy.model import features
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.swarm_image import is_swarm_image, repository
 from swarmpy.shipping.git import read_revision
 from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack.files.paths import is_remote_context
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from swarmpy.stack.builds import StackImage
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService
+
+_PLACEHOLDER_DIGEST: Final = f"sha256:{'0' * 64}"
 
 
 @dataclass(frozen=True)
@@ -51,6 +53,21 @@ class StackImages:
     def __post_init__(self) -> None:
         if self.builder and not self.build:
             raise usage_error("--builder needs --build")
+
+    async def expect(self, client: Client, desired: ConvertedStack) -> ConvertedStack:
+        """Return the stack as `provide` will, for checks, but with a placeholder for each image that it will build."""
+        if not self.build:
+            return await replace(self, quiet=True).provide(client, desired)
+        placeholders = {
+            short: f"{repository(self.stack, image.name)}@{_PLACEHOLDER_DIGEST}"
+            for image in desired.images
+            for short in image.services
+        }
+        services = [
+            _with_image(one, placeholders[one.short], (), None) if one.short in placeholders else one
+            for one in desired.services
+        ]
+        return replace(desired, services=services)
 
     async def provide(self, client: Client, desired: ConvertedStack) -> ConvertedStack:
         """Return the stack with an image for each service. Every image is uploaded before any service changes.

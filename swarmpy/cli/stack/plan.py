@@ -3,57 +3,46 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.admission import admit_stack
-from swarmpy.cli.stack.data import apply_data, fetch_existing_data, list_stack_data, unused_data, with_payloads
-from swarmpy.cli.stack.deploy import fetch_stack_state
-from swarmpy.cli.stack.networks import check_external, list_stack_networks, unused_networks, with_network_ids
-from swarmpy.cli.stack.preparation import check_volumes, data_warnings, drop_disallowed_settings, resolve_images
+from swarmpy.cli.stack.checks import check_stack
+from swarmpy.cli.stack.data import apply_data, list_data, list_stack_data, unused_data, with_payloads
+from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
+from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, resolve_images
+from swarmpy.cli.stack.state import fetch_stack_state
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
-from swarmpy.stack.configs_secrets import load_data
 from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
 
 if TYPE_CHECKING:
-    from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
-    from swarmpy.cli.stack.images import StackImages
+    from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
     from swarmpy.model.network import Network
     from swarmpy.model.spec import ServiceSpec
-    from swarmpy.stack.convert import ConvertedStack
 
 
-def show_plan(
-    session: Session,
-    name: str,
-    desired: ConvertedStack,
-    resolver_factory: Callable[[Client], ServiceImageResolver],
-    images: StackImages,
-    *,
-    prune: bool,
-) -> bool:
-    """Print what deploying the stack `name` would change, and return whether there are any changes.
+def show_plan(session: Session, request: DeployRequest) -> bool:
+    """Print what a deploy would change, and return whether there are any changes.
 
     Raises:
         SwarmError: the deploy would be rejected.
     """
-    data = load_data(desired.data)
     planned: list[str] = []
 
     async def work(client: Client) -> tuple[list[DeployStep], list[Network], list[str]]:
-        with_images = await images.provide(client, desired)
+        resolver = request.resolver_factory(client)
+        checked = await check_stack(session, client, request, resolver)
+        name, desired, data, prune = checked.name, checked.desired, checked.data, checked.prune
+        with_images = await checked.images.provide(client, desired)
         existing, tasks = await fetch_stack_state(client, name)
-        resolver = resolver_factory(client)
         admitted = await admit_stack(session, client, name, with_images, data, existing, resolver, prune=prune)
-        await check_volumes(client, name, desired, existing)
         networks = await client.networks.list()
-        check_external(desired, networks)
         ids = {network.name: network.id for network in networks}
         allowed = await drop_disallowed_settings(session, client, admitted)
-        payloads = await apply_data(session, client, data, await fetch_existing_data(client, data), (), planned)
+        payloads = await apply_data(session, client, data, await list_data(client, data), (), planned)
         linked = (with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services)
         services = await resolve_images(resolver, linked, existing)
         removed = []
@@ -70,7 +59,7 @@ def show_plan(
 
     steps, networks, removed = session.run(work)
     existing_networks = {network.name for network in networks}
-    lines = [f"+ network {one.name}" for one in desired.networks if one.name not in existing_networks]
+    lines = [f"+ network {one.name}" for one in request.desired.networks if one.name not in existing_networks]
     names = {network.id: network.name for network in networks}
     lines += planned
     lines += [line for step in steps for line in _format_step(step, names)]

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.cli.stack.dependencies import DependencyWaiter
     from swarmpy.client import Client
-    from swarmpy.model.service import Service
+    from swarmpy.model.service import Service, SourceRevision
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.order import StackService
 
@@ -32,7 +32,6 @@ class StepRunner:
     """Submits a deploy's steps in order.
 
     Args:
-        services: all that the stack should have.
         sent: gets each step once the managers have accepted it, for the caller to report after an interruption.
     """
 
@@ -41,12 +40,12 @@ class StepRunner:
         session: Session,
         client: Client,
         resolver: ServiceImageResolver,
-        services: Sequence[StackService],
         sent: list[DeployStep],
     ) -> None:
         self._session, self._client = session, client
-        self._resolver, self._deploy_id = resolver, _deploy_id(services)
-        self._sources = {one.spec.name: one.source for one in services}
+        self._resolver = resolver
+        self._deploy_id = ""
+        self._sources: dict[str, SourceRevision | None] = {}
         self._sent = sent
         self._submitted: dict[str, Service] = {}
         self._warnings: dict[str, list[str]] = {}  # the names of the services that each is about
@@ -59,8 +58,16 @@ class StepRunner:
     def kept(self) -> list[Service]:
         return [self._submitted[step.name] for step in self._sent if step.action is DeployAction.KEEP]
 
-    async def run(self, steps: Iterable[DeployStep], waiter: DependencyWaiter) -> None:
-        """Submit the steps. Ports and routes are freed only once the service that needs them may be submitted."""
+    async def run(
+        self, services: Sequence[StackService], steps: Iterable[DeployStep], waiter: DependencyWaiter
+    ) -> None:
+        """Submit the steps. Ports and routes are freed only once the service that needs them may be submitted.
+
+        Args:
+            services: all that the stack should have.
+        """
+        self._deploy_id = _deploy_id(services)
+        self._sources = {one.spec.name: one.source for one in services}
         releases: list[DeployStep] = []
         try:
             for step in steps:

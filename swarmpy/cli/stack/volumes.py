@@ -31,7 +31,7 @@ class StackVolume(NamedTuple):
 
 def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: bool) -> int:
     """Remove stacks and then their volumes, and return the exit status: 1 if any volume may be left."""
-    from swarmpy.cli.stack.deploy import remove_stacks
+    from swarmpy.cli.stack.remove import remove_stacks
 
     found, is_complete = session.run(lambda client: _find(session, client, names))
     users = users_in_other_stacks((one.service for one in session.run(lambda client: client.services.list())), names)

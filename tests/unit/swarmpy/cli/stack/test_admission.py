@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.cli.session import Session
 from swarmpy.cli.stack.admission import admit_stack
-from swarmpy.cli.stack.deploy import list_stack_services
+from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.access import Grant, Role

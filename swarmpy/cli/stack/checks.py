@@ -1,0 +1,45 @@
+"""The first phase of a deploy: everything that can be known before a build, and before the first change."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarmpy.cli.stack.admission import admit_stack
+from swarmpy.cli.stack.data import fetch_existing_data
+from swarmpy.cli.stack.networks import check_external
+from swarmpy.cli.stack.preparation import check_volumes
+from swarmpy.cli.stack.state import list_stack_services
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.warning_format import format_warnings
+
+if TYPE_CHECKING:
+    from swarmpy.cli.service.images import ServiceImageResolver
+    from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.request import DeployRequest
+    from swarmpy.client import Client
+
+
+async def check_stack(
+    session: Session, client: Client, request: DeployRequest, resolver: ServiceImageResolver
+) -> DeployRequest:
+    """Check a stack against the swarm, print the warnings, and return the request to go on with. Changes nothing.
+
+    Each check adds its errors and warnings to `found`, so that one message lists them all by file and line.
+
+    Raises:
+        SwarmError: the stack cannot be deployed.
+    """
+    name, found = request.name, StackDiagnostics()
+    existing = await list_stack_services(client, name)
+    expected = await request.images.expect(client, request.desired)
+    await admit_stack(session, client, name, expected, request.data, existing, resolver, prune=request.prune)
+    await check_volumes(client, name, request.desired, existing)
+    await fetch_existing_data(client, request.data)
+    if request.desired.networks:
+        check_external(request.desired, await client.networks.list())
+    if request.strict:
+        found.make_strict()
+    found.raise_if_any()
+    for warning in format_warnings(found.warnings):
+        session.warn(f"Warning: {warning}")
+    return request

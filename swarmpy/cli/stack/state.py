@@ -1,0 +1,26 @@
+"""The deployed services of a stack."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarmpy.client import ServiceFilter, TaskFilter
+from swarmpy.model.spec import STACK_LABEL
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.model.service import Service
+    from swarmpy.model.task import Task
+
+
+async def list_stack_services(client: Client, name: str) -> list[Service]:
+    """Return the services of a stack."""
+    return [listed.service for listed in await client.services.list(ServiceFilter(labels={STACK_LABEL: name}))]
+
+
+async def fetch_stack_state(client: Client, name: str) -> tuple[list[Service], list[Task]]:
+    """Return a stack's services, and the tasks of those with fewer running tasks than desired."""
+    found = await client.services.list(ServiceFilter(labels={STACK_LABEL: name}))
+    short = tuple(one.service.id for one in found if one.status.running < one.status.desired)
+    tasks = await client.tasks.list(TaskFilter(service_ids=short)) if short else []
+    return [one.service for one in found], tasks
