@@ -13,10 +13,12 @@ from msgspec.structs import replace
 from swarmpy import units
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.masking import HIDDEN
 from swarmpy.model.payloads import split_payload_id
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, NetworkAttachment, PortSpec, ServiceSpec
+from swarmpy.model.spec_fields import Sensitivity, fields_by_path
 from swarmpy.model.states import enum_name
 from swarmpy.model.template import target_ports, task_template
 from swarmpy.parsing import autoscaling, backup
@@ -27,7 +29,9 @@ from swarmpy.spec_diff.compose_keys import compose_key
 from swarmpy.spec_diff.equivalence import normalize_spec
 
 _ENV: Final = "task.container.env"
+_MOUNTS: Final = "task.container.mounts"
 _COMMANDS: Final = ("task.container.command", "task.container.args", "release.before_update.command")
+_BACKUP_COMMANDS: Final = {"backup.dump": "backup.dump_command", "backup.restore": "backup.restore_command"}
 _INTERNAL_FIELDS: Final = ("name", "task.force_update")
 
 
@@ -44,11 +48,14 @@ class ComposeKeyChange(NamedTuple):
         return f"{self.key}: {', '.join([*(f'- {one}' for one in self.gone), *(f'+ {one}' for one in self.new)])}"
 
 
-def diff_specs(old: ServiceSpec, new: ServiceSpec, networks: Mapping[str, str]) -> list[ComposeKeyChange]:
+def diff_specs(
+    old: ServiceSpec, new: ServiceSpec, networks: Mapping[str, str], *, hide_values: bool = False
+) -> list[ComposeKeyChange]:
     """Return the differences between two specs, sorted by Compose key.
 
     Args:
         networks: network names by ID.
+        hide_values: mask the values that may hold passwords, which are those that viewers do not get.
     """
     before, after = (dict(_flatten(spec, "", networks)) for spec in (old, new))
     plain_before, plain_after = (dict(_flatten(normalize_spec(spec), "", networks)) for spec in (old, new))
@@ -58,13 +65,26 @@ def diff_specs(old: ServiceSpec, new: ServiceSpec, networks: Mapping[str, str]) 
         if had != has and plain_before.get(field) != plain_after.get(field):
             removed, added = (tuple(one for one in a if one not in b) for a, b in ((had, has), (has, had)))
             key = compose_key(field, new if field in after else old, {})
-            # If nothing was added or removed, only the order changed: show both lists in full.
-            found.append(
-                ComposeKeyChange(key, removed or had, added or has)
-                if not (removed or added)
-                else ComposeKeyChange(key, removed, added)
-            )
+            if not (removed or added):  # only the order changed: show both lists in full
+                removed, added = had, has
+            if hide_values:
+                removed, added = _masked(removed, field, old), _masked(added, field, new)
+            found.append(ComposeKeyChange(key, removed, added))
     return sorted(found)
+
+
+def _masked(values: tuple[str, ...], field: str, spec: ServiceSpec) -> tuple[str, ...]:
+    """Return formatted values of a spec's field without the parts that may hold passwords. Empty ones stay empty."""
+    if field == _MOUNTS:
+        masked = {
+            _format_item(one, {}): replace(one, driver_options=dict.fromkeys(one.driver_options, HIDDEN))
+            for one in spec.task.container.mounts
+        }
+        return tuple(_format_item(masked[value], {}) for value in values)
+    row = fields_by_path().get(_BACKUP_COMMANDS.get(field) or field.partition("[")[0])
+    if row is None or row.sensitivity in (Sensitivity.PUBLIC, Sensitivity.PRIVATE):  # no row: a formatted policy
+        return values
+    return tuple(value and HIDDEN for value in values)
 
 
 def replaces_tasks(old: ServiceSpec, new: ServiceSpec) -> bool:

@@ -126,6 +126,7 @@ def deploy(
 @builder_option
 @click.option("--prune", is_flag=True, help="Include what `deploy --prune` would remove.")
 @_resolve_image_option
+@click.option("--show-values", is_flag=True, help="Show environment values and commands, which may hold passwords.")
 @_strict_option
 @click.argument("name", metavar="STACK")
 @click.pass_obj
@@ -137,6 +138,7 @@ def plan(
     builder: str | None,
     prune: bool,
     resolve_image: str,
+    show_values: bool,
     strict: bool,
     name: str,
 ) -> int:
@@ -158,7 +160,9 @@ def plan(
         return ServiceImageResolver(session, client, policy, with_auth=False)
 
     data = load_data(desired.data)
-    return 2 * show_plan(session, DeployRequest(name, desired, data, images, resolver_factory, prune, strict))
+    return 2 * show_plan(
+        session, DeployRequest(name, desired, data, images, resolver_factory, prune, strict), show_values=show_values
+    )
 
 
 @stack.command()

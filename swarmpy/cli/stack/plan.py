@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from swarmpy.model.spec import ServiceSpec
 
 
-def show_plan(session: Session, request: DeployRequest) -> bool:
+def show_plan(session: Session, request: DeployRequest, *, show_values: bool) -> bool:
     """Print what a deploy would change, and return whether there are any changes.
 
     Raises:
@@ -62,7 +62,7 @@ def show_plan(session: Session, request: DeployRequest) -> bool:
     lines = [f"+ network {one.name}" for one in request.desired.networks if one.name not in existing_networks]
     names = {network.id: network.name for network in networks}
     lines += planned
-    lines += [line for step in steps for line in _format_step(step, names)]
+    lines += [line for step in steps for line in _format_step(step, names, show_values=show_values)]
     lines += [f"- {what}" for what in removed]
     for line in lines:
         session.echo(line)
@@ -82,7 +82,7 @@ def _summary(steps: Sequence[DeployStep]) -> str:
     return f"Services: {', '.join([*parts, f'{count[DeployAction.KEEP]} up to date'])}"
 
 
-def _format_step(step: DeployStep, networks: Mapping[str, str]) -> Iterator[str]:
+def _format_step(step: DeployStep, networks: Mapping[str, str], *, show_values: bool) -> Iterator[str]:
     match step:
         case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
             yield f"+ service {name}: {_describe_tasks(spec)}"
@@ -93,7 +93,8 @@ def _format_step(step: DeployStep, networks: Mapping[str, str]) -> Iterator[str]
         case DeployStep(DeployAction.UPDATE, name, service, spec) if service is not None and spec is not None:
             effect = "its tasks are replaced" if replaces_tasks(service.spec, spec) else "its tasks keep running"
             yield f"~ service {name}: {effect}"
-            yield from (f"    {change}" for change in diff_specs(service.spec, spec, networks))
+            changes = diff_specs(service.spec, spec, networks, hide_values=not show_values)
+            yield from (f"    {change}" for change in changes)
 
 
 def _describe_tasks(spec: ServiceSpec) -> str:

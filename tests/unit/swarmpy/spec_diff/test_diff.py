@@ -43,6 +43,32 @@ def test_changes_are_reported_by_compose_key(old: str, new: str, said: str) -> N
     assert [str(change) for change in diff_specs(spec(old), spec(new), {})] == [said]
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        "environment: {DB_PASSWORD: VALUE}",
+        "command: redis-server --requirepass VALUE",
+        "entrypoint: [run, VALUE]",
+        "healthcheck: {test: mysqladmin ping -pVALUE}",
+        "logging: {driver: syslog, options: {tag: VALUE}}",
+        "x-swarmpy: {before_update: {command: migrate VALUE}}",
+        "volumes: ['v:/data'], x-swarmpy: {backup: {dump: dump VALUE, restore: restore VALUE}}",
+    ],
+)
+def test_values_that_may_be_passwords_can_be_hidden(body: str) -> None:
+    old, new = (spec(body.replace("VALUE", value)) for value in ("secret1", "secret2"))
+    shown = " ".join(map(str, diff_specs(old, new, {}, hide_values=True)))
+    assert ("<hidden> -> <hidden>" in shown, "secret" in shown) == (True, False)
+
+
+def test_hiding_values_keeps_the_rest_of_a_mount() -> None:
+    changes = diff_specs(spec("user: a"), spec("user: b, volumes: ['w:/data']"), {}, hide_values=True)
+    assert list(map(str, changes)) == [
+        "user: a -> b",
+        "volumes: (none) -> s_w:/data (type=<hidden>, device=<hidden>, a=b)",
+    ]
+
+
 def test_docker_normalization_is_not_a_change() -> None:
     by_docker = spec("user: a, container_name: b")
     container = replace(by_docker.task.container, labels={STACK_LABEL: "s"}, image="docker.io/library/x:latest")
