@@ -13,7 +13,7 @@ from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.restrictions import describe_undo, keep_restrictions
 from swarmpy.model.route_claims import claims_of_others, without_conflicting_routes
 from swarmpy.model.service import Service
-from swarmpy.model.spec import FileReference, ServiceSpec
+from swarmpy.model.spec import STACK_LABEL, FileReference, ServiceSpec
 from swarmpy.model.validate.release import check_release
 
 
@@ -67,5 +67,7 @@ def keep_safeguards(before: ServiceSpec, failed: ReleasePolicy) -> tuple[Service
         spec = before
         notes.append("the update's canary and limits were not kept, because the restored version cannot have them")
     if failed.before_update not in (None, earlier.before_update):
-        notes.append("the update's before-update command was not kept: give --before-update again with the next one")
+        is_in_stack = STACK_LABEL in before.labels
+        remedy = "the next deploy sets it again" if is_in_stack else "give --before-update again with the next one"
+        notes.append(f"the update's before-update command was not kept: {remedy}")
     return spec, "; ".join(notes)
