@@ -23,7 +23,15 @@ from swarmpy.errors import invalid, not_found
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.log_results import MAX_LAST_BYTES, Entry, NodeLogRequests, NodeResult, last_entries, merge
-from swarmpy.manager.api.logs import LogSubscriptionBroker, TaskSelection, find_service_or_task, subscribe_to_tasks
+from swarmpy.manager.api.logs import (
+    LogSubscriptionBroker,
+    TaskSelection,
+    find_service_or_task,
+    read_last_lines,
+    subscribe_to_tasks,
+)
+from swarmpy.manager.api.resolve import find_task
+from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
@@ -120,6 +128,11 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             async for response in responses:
                 yield response
         yield caught_up
+
+    async def QuoteLogs(self, request: pb.QuoteLogsRequest, context: Any) -> pb.QuoteLogsResponse:  # noqa: N802  # the same
+        task = find_task(self._store.view(), request.ref)
+        lines = await read_last_lines(self._store, self._broker, task.id)
+        return pb.QuoteLogsResponse(lines=masked_lines(self._store.view(), task, lines))
 
     async def PurgeLogs(self, request: pb.PurgeLogsRequest, context: Any) -> pb.PurgeLogsResponse:  # noqa: N802  # the same
         subject = _resolve(self._store.view(), request.ref, "")

@@ -90,7 +90,7 @@ async def read_last_lines(store: ApiStore, broker: LogSubscriptionBroker, task_i
             async with asyncio.timeout(LAST_LINES_TIMEOUT_S), aclosing(read_logs(store, broker, request)) as responses:
                 async for response in responses:
                     texts = (line.data[:LAST_LINE_BYTES].decode(errors="replace") for line in response.lines)
-                    lines.extend(map(sanitize_text, texts))
+                    lines.extend(sanitize_text(text.removesuffix("\r")) for text in texts)  # a terminal adds it
     return tuple(lines)
 
 

@@ -13,7 +13,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.hooks import jobs
-from swarmpy.manager.policy.quotes import QuoteMasker
+from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -78,16 +78,17 @@ class HookRunner:
         if jobs.can_start(view, service):
             await self._store.update(partial(self._start, service_id))
         elif (run := self._ended_run(service)) is not None:
-            if run.state is HookState.FAILED and run.task_id:
-                run = msgspec.structs.replace(run, last_lines=await self._quote_output(run.task_id))
+            if run.task_id:
+                lines = await self._quote_output(run.task_id)
+                run = msgspec.structs.replace(run, last_lines=lines if run.state is HookState.FAILED else lines[-1:])
             await self._store.update(partial(_end, service_id, run))
             _log.info("hook_ended", service=service.name, version=run.spec_version, problem=run.message)
 
     async def _quote_output(self, task_id: str) -> tuple[str, ...]:
         lines = await self._read_last_lines(task_id)
-        view, quotes = self._store.view(), QuoteMasker()
+        view = self._store.view()
         task = view.get(TASKS, task_id)
-        return () if task is None else tuple(quotes.mask(view, task, line) for line in lines)
+        return () if task is None else masked_lines(view, task, lines)
 
     def _start(self, service_id: str, tx: Transaction) -> None:
         service = tx.get(SERVICES, service_id)

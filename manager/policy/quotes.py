@@ -6,6 +6,7 @@ so that reports from workers of older releases are covered.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -54,6 +55,12 @@ class QuoteMasker:
             output = status.not_ready_reason.removeprefix(prefix)
             status = replace(status, not_ready_reason=prefix + self.mask(view, task, output))
         return status
+
+
+def masked_lines(view: StoreView, task: Task, lines: Iterable[str]) -> tuple[str, ...]:
+    """Return lines of a task's output without its values."""
+    quotes = QuoteMasker()
+    return tuple(quotes.mask(view, task, line) for line in lines)
 
 
 def masked_message(view: StoreView, task_id: str, error: SwarmError) -> str:

@@ -261,6 +261,16 @@ class Client:
         )
         return search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request)
 
+    async def quote_logs(self, ref: str) -> tuple[str, ...]:
+        """Return the last 20 lines of a task as printable text, with its environment values and secrets masked.
+
+        The result is empty if the task's node does not respond within a few seconds.
+        """
+        from swarmpy.api.v1 import logs_pb2
+
+        stub = self._transport.control(logs_pb2, "Logs")
+        return tuple((await self._call(stub.QuoteLogs, logs_pb2.QuoteLogsRequest(ref=ref), None)).lines)
+
     async def purge_logs(self, ref: str) -> PurgedLogs:
         """Delete what a service or a task has logged so far, on all nodes that respond. It may have been removed."""
         from swarmpy.api.v1 import logs_pb2

@@ -22,7 +22,7 @@ class HookRun(Model, frozen=True):
     """The run of the hook for version `spec_version` of a service. Times are Unix timestamps.
 
     `job_id` is the job that runs it. `task_id` is set when it has ended. For a failure, `message` has the reason and
-    `last_lines` the end of the command's output.
+    `last_lines` the end of the command's output. After a success, `last_lines` has only the last line.
     """
 
     spec_version: int

@@ -188,7 +188,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "Ping": {"PingNodes": Policy(Runs.READ, Role.OPERATOR, "test the network between nodes")},
     "Logs": {
-        "SearchLogs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),
+        "SearchLogs QuoteLogs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),
         "PurgeLogs": Policy(Runs.LEADER, Role.ADMIN, "purge logs", audit=Audit.CALL),
     },
     "Audit": {"ReadAudit": Policy(Runs.READ, Role.ADMIN, "read the audit log", nodes=Nodes.NONE)},

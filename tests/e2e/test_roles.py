@@ -99,6 +99,7 @@ OBJECT_CALLS = {
     "GetStatsHistory": (VIEWER, lambda t: {"service": t.name("web"), "since_s": 60}),
     "Logs": (LOG_READER, by_ref("web")),
     "SearchLogs": (LOG_READER, by_ref("web")),
+    "QuoteLogs": (LOG_READER, lambda t: {"ref": t.task_id}),
     "AskNameServer": (OPERATOR, lambda t: {"task_id": t.task_id, "query": b"\0\1\1\0\0\1" + bytes(6) + b"\0\0\1\0\1"}),
     "UpdateService": (
         OPERATOR,

@@ -39,6 +39,11 @@ class LogsStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.SearchLogsRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.SearchLogsResponse.FromString,
                 _registered_method=True)
+        self.QuoteLogs = channel.unary_unary(
+                '/swarmpy.api.v1.Logs/QuoteLogs',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.QuoteLogsRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.QuoteLogsResponse.FromString,
+                _registered_method=True)
         self.PurgeLogs = channel.unary_unary(
                 '/swarmpy.api.v1.Logs/PurgeLogs',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.PurgeLogsRequest.SerializeToString,
@@ -51,6 +56,13 @@ class LogsServicer:
 
     def SearchLogs(self, request, context):
         """Sends the stored lines of all nodes in time order, and then, with `follow`, new lines as they arrive.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def QuoteLogs(self, request, context):
+        """Returns a task's last lines without its environment values and secrets, for an error message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -69,6 +81,11 @@ def add_LogsServicer_to_server(servicer, server):
                     servicer.SearchLogs,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.SearchLogsRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.SearchLogsResponse.SerializeToString,
+            ),
+            'QuoteLogs': grpc.unary_unary_rpc_method_handler(
+                    servicer.QuoteLogs,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.QuoteLogsRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_logs__pb2.QuoteLogsResponse.SerializeToString,
             ),
             'PurgeLogs': grpc.unary_unary_rpc_method_handler(
                     servicer.PurgeLogs,
@@ -103,6 +120,33 @@ class Logs:
             '/swarmpy.api.v1.Logs/SearchLogs',
             swarmpy_dot_api_dot_v1_dot_logs__pb2.SearchLogsRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_logs__pb2.SearchLogsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def QuoteLogs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Logs/QuoteLogs',
+            swarmpy_dot_api_dot_v1_dot_logs__pb2.QuoteLogsRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_logs__pb2.QuoteLogsResponse.FromString,
             options,
             channel_credentials,
             insecure,

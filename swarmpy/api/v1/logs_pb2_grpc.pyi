@@ -33,6 +33,8 @@ class LogsStub:
     def __new__(cls, channel: _aio.Channel) -> LogsAsyncStub: ...
     SearchLogs: _grpc.UnaryStreamMultiCallable[_logs_pb2.SearchLogsRequest, _logs_pb2.SearchLogsResponse]
     """Sends the stored lines of all nodes in time order, and then, with `follow`, new lines as they arrive."""
+    QuoteLogs: _grpc.UnaryUnaryMultiCallable[_logs_pb2.QuoteLogsRequest, _logs_pb2.QuoteLogsResponse]
+    """Returns a task's last lines without its environment values and secrets, for an error message."""
     PurgeLogs: _grpc.UnaryUnaryMultiCallable[_logs_pb2.PurgeLogsRequest, _logs_pb2.PurgeLogsResponse]
 
 @_typing.type_check_only
@@ -40,6 +42,8 @@ class LogsAsyncStub(LogsStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     SearchLogs: _aio.UnaryStreamMultiCallable[_logs_pb2.SearchLogsRequest, _logs_pb2.SearchLogsResponse]  # type: ignore[assignment]
     """Sends the stored lines of all nodes in time order, and then, with `follow`, new lines as they arrive."""
+    QuoteLogs: _aio.UnaryUnaryMultiCallable[_logs_pb2.QuoteLogsRequest, _logs_pb2.QuoteLogsResponse]  # type: ignore[assignment]
+    """Returns a task's last lines without its environment values and secrets, for an error message."""
     PurgeLogs: _aio.UnaryUnaryMultiCallable[_logs_pb2.PurgeLogsRequest, _logs_pb2.PurgeLogsResponse]  # type: ignore[assignment]
 
 class LogsServicer(metaclass=_abc_1.ABCMeta):
@@ -50,6 +54,14 @@ class LogsServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_logs_pb2.SearchLogsResponse], _abc.AsyncIterator[_logs_pb2.SearchLogsResponse]]:
         """Sends the stored lines of all nodes in time order, and then, with `follow`, new lines as they arrive."""
+
+    @_abc_1.abstractmethod
+    def QuoteLogs(
+        self,
+        request: _logs_pb2.QuoteLogsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_logs_pb2.QuoteLogsResponse, _abc.Awaitable[_logs_pb2.QuoteLogsResponse]]:
+        """Returns a task's last lines without its environment values and secrets, for an error message."""
 
     @_abc_1.abstractmethod
     def PurgeLogs(

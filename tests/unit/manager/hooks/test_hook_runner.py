@@ -132,6 +132,7 @@ async def test_new_leaders_continue_the_same_run():
             await s.wait(TAKEOVER_GRACE_S / 2)
             await s.end_hook()
             assert (s.web.hook_state, s.web.hook_run.task_id, s.serving()) == (HookState.SUCCEEDED, task.id, [2])
+            assert s.web.hook_run.last_lines == (f"output of {task.id}",)
 
 
 async def test_a_failure_touches_no_task_and_is_kept_in_the_history():
