@@ -40,6 +40,7 @@ class Reason(enum.StrEnum):
     HELD_BY_OTHER_TASK = "held_by_other_task"
     OUT_OF_MEMORY = "out_of_memory"
     UNHEALTHY = "unhealthy"
+    LISTENS_ELSEWHERE = "listens_elsewhere"
 
     # Why a task has no node yet
     NO_NODE = "no_node"

@@ -10,8 +10,9 @@ from swarmpy.clock import Clock
 from swarmpy.errors import InvalidSpecError, not_found, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.ca.join_tokens import add_join_token
+from swarmpy.manager.policy.update_policy import with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import CLUSTERS, SECRETS
+from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster, require_feature_level
 from swarmpy.model import features
@@ -35,6 +36,16 @@ def replace_unlock_key(cluster: Cluster, unlock_key: str) -> Cluster:
     """Return the cluster with its unlock key replaced or cleared. The old key is kept for managers that are offline."""
     former = (*cluster.former_unlock_keys, *([cluster.unlock_key] if cluster.unlock_key else []))
     return msgspec.structs.replace(cluster, unlock_key=unlock_key, former_unlock_keys=former[-MAX_FORMER_KEYS:])
+
+
+def _copy_defaults_to_services(tx: Transaction) -> bool:
+    """Copy the cluster's choice of defaults to as many services as fit, and return whether all have it."""
+    for service in list(tx.all(SERVICES)):
+        if (changed := with_cluster_defaults(tx, service)) is not service:
+            if tx.is_full:
+                return False
+            tx.update(SERVICES, changed)
+    return True
 
 
 class ClusterSettingsApi:
@@ -68,7 +79,7 @@ class ClusterSettingsApi:
     async def update(self, version: int, spec: ClusterSpec, request_id: str) -> Cluster:
         """Replace the settings. Raises OUT_OF_SEQUENCE if they changed since `version`.
 
-        The overlay data path port and the mesh are preserved, even if an older client does not send them.
+        The overlay data path port, the mesh and the defaults are preserved, even if an older client does not send them.
         """
         problems = validate_cluster_spec(spec)
         if problems:
@@ -91,13 +102,16 @@ class ClusterSettingsApi:
                 raise precondition(
                     "an update of the settings cannot change the mesh: use `swarmpy swarm update --mesh`"
                 )
-            kept = msgspec.structs.replace(spec, data_path_port=port, mesh=cluster.spec.mesh)
+            defaults = spec.defaults or cluster.spec.defaults
+            kept = msgspec.structs.replace(spec, data_path_port=port, mesh=cluster.spec.mesh, defaults=defaults)
             changed = msgspec.structs.replace(cluster, version=version, spec=kept, updated_at=now_s)
             if spec.autolock != bool(cluster.unlock_key):
                 changed = replace_unlock_key(changed, fresh_key if spec.autolock else "")
             return tx.update(CLUSTERS, changed).id
 
         await self._store.update(change, request_id=request_id)
+        while spec.defaults and not await self._store.update(_copy_defaults_to_services):
+            pass
         return self.get()
 
     async def add_join_token(self, sha256: str, role: NodeRole, *, ttl_s: float, uses: int, request_id: str) -> None:

@@ -53,7 +53,7 @@ def _may_roll_back_to(service: Service, version: ServiceVersion) -> bool:
     # An update that the orchestrator has not seen yet has state NONE.
     is_in_progress = service.update_status.state in (UpdateState.NONE, UpdateState.UPDATING)
     is_before = service.previous_spec is not None and service.previous_spec.task == version.task
-    return is_before and is_in_progress and service.spec.update.failure_action is FailureAction.ROLLBACK
+    return is_before and is_in_progress and service.update_policy.failure_action is FailureAction.ROLLBACK
 
 
 def _has_desired_tasks(view: StoreView, version: ServiceVersion) -> bool:

@@ -44,7 +44,7 @@ from swarmpy.manager.policy.history import (
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.policy.task_template import find_matching_version
-from swarmpy.manager.policy.update_policy import rollback_target
+from swarmpy.manager.policy.update_policy import rollback_target, storable_spec, with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -111,12 +111,12 @@ class ServicesApi:
             if take_routes:
                 _release_routes(tx, spec, deploy_id, now_s)
             check_routes(tx, spec, service_id, now_s)
-            wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
+            wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, storable_spec(tx, spec))), None)
             tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
             service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
             service = msgspec.structs.replace(service, origin=version_origin(tx, current_caller().user, source=source))
             record_deploy(tx, deploy_id, None, service, now_s)
-            return tx.create(SERVICES, update_job_runs(tx, service))
+            return tx.create(SERVICES, update_job_runs(tx, with_cluster_defaults(tx, service)))
 
         service = await self._store.update(change, request_id=request_id)
         return service, [*update_warnings(None, spec), *service_warnings(self._store.view(), spec)]
@@ -160,7 +160,7 @@ class ServicesApi:
                 amend_deploy_record(tx, service, restored.spec)
                 return restored
             # A job may have been left out of a rotation.
-            wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec
+            wanted = storable_spec(tx, unpin_payloads(spec) if spec.mode.kind.is_job else spec)
             check_spec(tx, wanted, service)
             check_credentials(tx, wanted, auth)
             require_spec_features(get_cluster(tx), wanted)
@@ -369,7 +369,7 @@ def _replace_spec(
         before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
         amend_history(tx, service, spec)
     changed = msgspec.structs.replace(
-        service, spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
+        with_cluster_defaults(tx, service), spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
     )
     if auth is not None:
         update_credentials(tx, service.id, auth)

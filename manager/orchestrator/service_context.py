@@ -271,7 +271,7 @@ class ServiceContext:
         stop-first.
         """
         service = self.service
-        config = active_policy(service) if service.update_status.state in IN_PROGRESS else service.spec.update
+        config = active_policy(service) if service.update_status.state in IN_PROGRESS else service.update_policy
         if config.order is not UpdateOrder.STOP_FIRST:
             return False
         version = self._version(task.spec_version)

@@ -140,7 +140,7 @@ def _plan_canaries(context: ServiceContext, canaries: CanarySlots) -> UpdatePlan
         return _promote(context)
     if failure := canaries.failure(service, context.now):
         # A failed canary is never promoted, so the action `continue` pauses too.
-        rolls_back = service.spec.update.failure_action is FailureAction.ROLLBACK
+        rolls_back = service.update_policy.failure_action is FailureAction.ROLLBACK
         return _roll_back(context, failure) if rolls_back else _pause(service, failure)
     start, stop = canaries.resize(service)
     if start or stop or not canaries.are_ready:

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
+from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.model import features
 from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.service import Service
@@ -73,4 +77,15 @@ def format_deadline(service: Service) -> str:
 
 def active_policy(service: Service) -> UpdateConfig:
     """Return the policy for the current rollout: the rollback config during a rollback, otherwise the update config."""
-    return service.spec.rollback if is_rollback(service) else service.spec.update
+    return service.rollback_policy if is_rollback(service) else service.update_policy
+
+
+def with_cluster_defaults(view: StoreView, service: Service) -> Service:
+    """Return the service with the cluster's choice of defaults; the same object if it has that already."""
+    is_safe = cluster_spec(view).has_safe_defaults
+    return service if service.has_safe_defaults == is_safe else replace(service, has_safe_defaults=is_safe)
+
+
+def storable_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Return a client's spec without `omitted` if some managers do not know it. Such a swarm has Docker's defaults."""
+    return spec if cluster_level(view) >= features.SAFE_DEFAULTS else replace(spec, omitted=None)

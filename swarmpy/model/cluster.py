@@ -8,6 +8,7 @@ from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS, LogSettings
 from swarmpy.model.mesh import MeshSpec, MeshStatus
 from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec
+from swarmpy.model.states import Defaults
 
 DEFAULT_ADDR_POOL: Final = "10.0.0.0/8"
 
@@ -54,6 +55,9 @@ class ClusterSpec(Model, frozen=True):
     when the cluster is created.
 
     With `mesh`, task traffic between nodes goes through WireGuard. An update without it leaves the mesh as it is.
+
+    If `defaults` is unspecified, a new cluster gets the safe ones, an update changes nothing, and a cluster that an
+    earlier release created has Docker's.
     """
 
     name: str = "default"
@@ -73,6 +77,11 @@ class ClusterSpec(Model, frozen=True):
     access: AccessSpec = DEFAULT_ACCESS
     logs: LogSettings = DEFAULT_LOG_SETTINGS
     mesh: MeshSpec | None = None
+    defaults: Defaults = Defaults.UNSPECIFIED
+
+    @property
+    def has_safe_defaults(self) -> bool:
+        return self.defaults is Defaults.SAFE
 
 
 class Cluster(Model, frozen=True):

@@ -92,10 +92,14 @@ class TargetPort(Model, frozen=True):
 
 
 class PortHistory(Model, frozen=True):
-    """The target ports on which a task's predecessor did and did not listen. Both are empty for a slot's first task."""
+    """The target ports on which a task's predecessor did and did not listen. Both are empty for a slot's first task.
+
+    `probation_s` is how long a task without a check must keep running after it has opened its ports to become ready.
+    """
 
     served: tuple[TargetPort, ...] = ()
     unused: tuple[TargetPort, ...] = ()
+    probation_s: float = 0.0
 
 
 class HostPort(Model, frozen=True):

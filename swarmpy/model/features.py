@@ -25,7 +25,7 @@ from typing import Final
 
 from swarmpy.errors import invalid
 
-LEVEL: Final = 8
+LEVEL: Final = 9
 """The feature level of this release."""
 
 CONFIGS: Final = 2
@@ -171,6 +171,9 @@ TOKEN_USES: Final = 8
 
 MESH: Final = 8
 """Minimum feature level for the WireGuard mesh, and for recording what nodes report about it."""
+
+SAFE_DEFAULTS: Final = 9
+"""Minimum feature level for the choice of defaults, and for recording which settings a spec has left out."""
 
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""

@@ -79,6 +79,8 @@ def required_levels(spec: Spec) -> Iterator[Requirement]:
                 yield "settings for logs", features.KEPT_LOGS
             if spec.mesh is not None:
                 yield "a mesh", features.MESH
+            if spec.defaults:
+                yield "a choice of defaults", features.SAFE_DEFAULTS
         case ContainerAttachment():
             yield "standalone containers on cluster networks", features.ATTACHMENTS
             if any(network.address for network in spec.networks):

@@ -8,8 +8,9 @@ from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.job import Run, ScheduleStatus
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.release_status import ReleaseRequest, ReleaseStatus
-from swarmpy.model.spec import STACK_LABEL, EndpointSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec import STACK_LABEL, EndpointSpec, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
+from swarmpy.model.update_defaults import with_safe_defaults
 
 
 class Endpoint(Model, frozen=True):
@@ -125,6 +126,7 @@ class Service(Model, frozen=True):
             when they are done.
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
         `retry_revision`, `release_request`, `member_override`: the API.
+        `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `release`, `member_wait`: the orchestrator.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's release analysis.
@@ -155,6 +157,22 @@ class Service(Model, frozen=True):
     origin: VersionOrigin | None = None
     member_wait: MemberWait | None = None
     member_override: MemberOverride | None = None
+    has_safe_defaults: bool = False
+
+    @property
+    def effective_spec(self) -> ServiceSpec:
+        """The spec with the swarm's defaults for the settings that it omits. Never write it back."""
+        return with_safe_defaults(self.spec) if self.has_safe_defaults else self.spec
+
+    @property
+    def update_policy(self) -> UpdateConfig:
+        """The update settings that are in effect."""
+        return self.effective_spec.update
+
+    @property
+    def rollback_policy(self) -> UpdateConfig:
+        """The rollback settings that are in effect."""
+        return self.effective_spec.rollback
 
     @property
     def hook_state(self) -> HookState:

@@ -308,6 +308,18 @@ class UpdateConfig(Model, frozen=True):
     is_said: bool = False
 
 
+class OmittedSettings(Model, frozen=True):
+    """The update settings that the user has left out, which a swarm with safe defaults chooses itself.
+
+    `is_image_built` means that the service's stack builds its image. See `swarmpy.model.update_defaults`.
+    """
+
+    update_order: bool = True
+    update_failure_action: bool = True
+    rollback_order: bool = True
+    is_image_built: bool = False
+
+
 class PortSpec(ServicePort, frozen=True):
     """A requested port. With `publish` False it is reachable only through the service's name."""
 
@@ -322,7 +334,10 @@ class EndpointSpec(Model, frozen=True):
 
 
 class ServiceSpec(Model, frozen=True):
-    """The whole desired state of a service; the unit that create, update and rollback replace."""
+    """The whole desired state of a service; the unit that create, update and rollback replace.
+
+    Without `omitted`, every update setting counts as explicit.
+    """
 
     name: str = ""
     labels: dict[str, str] = {}
@@ -335,6 +350,7 @@ class ServiceSpec(Model, frozen=True):
     release: ReleasePolicy = DEFAULT_RELEASE
     autoscaling: AutoscalingPolicy | None = None
     backup: BackupPolicy | None = None
+    omitted: OmittedSettings | None = None
 
     @property
     def follows_load(self) -> bool:

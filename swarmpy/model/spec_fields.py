@@ -114,6 +114,8 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("routes", "--route", "x-swarmpy.routes", "Routes", FREE, PRIVATE, LIVE, level=7, extension=True),
         Field("release", "", "x-swarmpy.update", "Release", FREE, PRIVATE, level=7, extension=True),
         Field("backup", "--backup-*", "x-swarmpy.backup", "Backup", FREE, PRIVATE, LIVE, level=8, extension=True),
+        # Below its feature level, the managers drop this field instead of refusing the spec.
+        Field("omitted", "", "", "", FREE, PUBLIC, LIVE),
         Field("task", "", ".", "TaskTemplate", FREE, PUBLIC, VERSION),
     ),
     spec.TaskSpec: (
@@ -267,6 +269,12 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("max_failure_ratio", "--*-max-failure-ratio", ".max_failure_ratio", "MaxFailureRatio", FREE, PUBLIC),
         Field("order", "--*-order", ".order", "Order", FREE, PUBLIC),
         Field("is_said", "", "", "", FREE, PUBLIC),  # records what an Engine API client sent
+    ),
+    spec.OmittedSettings: (
+        Field("update_order", "", "", "", FREE, PUBLIC),
+        Field("update_failure_action", "", "", "", FREE, PUBLIC),
+        Field("rollback_order", "", "", "", FREE, PUBLIC),
+        Field("is_image_built", "", "", "", FREE, PUBLIC),
     ),
     spec.EndpointSpec: (
         Field("mode", "--endpoint-mode", ".", "Mode", FREE, PUBLIC),

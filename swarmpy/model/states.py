@@ -114,6 +114,14 @@ class UpdateOrder(enum.IntEnum):
     START_FIRST = 1
 
 
+class Defaults(enum.IntEnum):
+    """The behavior of services that do not configure their updates and placement: swarmpy's SAFE one, or DOCKER's."""
+
+    UNSPECIFIED = 0
+    SAFE = 1
+    DOCKER = 2
+
+
 class PlacementStrategy(enum.IntEnum):
     """The choice among eligible nodes: the one with the fewest tasks (SPREAD) or the fullest one (BINPACK)."""
 

@@ -6,7 +6,7 @@ from typing import Final, Self
 import msgspec
 
 from swarmpy.model.base import Model
-from swarmpy.model.endpoints import HostPort, TargetPort
+from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import version_id
@@ -211,6 +211,14 @@ class Task(Model, frozen=True):
         """Whether names resolve to the task: it is ready, or only waits for a listener on a port."""
         running = self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
         return running and (self.ready or bool(self.closed_ports))
+
+    @property
+    def serves_no_port(self) -> bool:
+        """Whether the task has TCP ports, and became ready without listening on any of its ports."""
+        if not self.closed_ports or not self.is_endpoint:
+            return False
+        ports = {port.target_port for port in self.host_ports}
+        return any(port.transport is Transport.TCP for port in ports) and ports.issubset(self.closed_ports)
 
     @property
     def port_warning(self) -> str:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import msgspec
+
 from swarmpy.clock import Clock
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.seed import ClusterSeed
-from swarmpy.model.states import Availability, NodeRole, NodeState
+from swarmpy.model.states import Availability, Defaults, NodeRole, NodeState
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.tokens import new_token, root_digest
@@ -47,6 +49,8 @@ def create_cluster_state(
     key_pem = new_key_pem()
     cert_pem = issue(root, new_csr_pem(key_pem), name, now_s=now_s, lifetime_s=spec.node_cert_expiry_s)
     digest = root_digest(root.cert_pem)
+    if not spec.defaults and feature_level >= features.SAFE_DEFAULTS:
+        spec = msgspec.structs.replace(spec, defaults=Defaults.SAFE)
     cluster = Cluster(
         id=name.cluster_id,
         spec=spec,

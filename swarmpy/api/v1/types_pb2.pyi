@@ -231,6 +231,23 @@ UPDATE_ORDER_STOP_FIRST: UpdateOrder.ValueType  # 0
 UPDATE_ORDER_START_FIRST: UpdateOrder.ValueType  # 1
 Global___UpdateOrder: _TypeAlias = UpdateOrder  # noqa: Y015
 
+class _Defaults:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _DefaultsEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Defaults.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    DEFAULTS_UNSPECIFIED: _Defaults.ValueType  # 0
+    DEFAULTS_SAFE: _Defaults.ValueType  # 1
+    DEFAULTS_DOCKER: _Defaults.ValueType  # 2
+
+class Defaults(_Defaults, metaclass=_DefaultsEnumTypeWrapper): ...
+
+DEFAULTS_UNSPECIFIED: Defaults.ValueType  # 0
+DEFAULTS_SAFE: Defaults.ValueType  # 1
+DEFAULTS_DOCKER: Defaults.ValueType  # 2
+Global___Defaults: _TypeAlias = Defaults  # noqa: Y015
+
 class _VolumeAffinity:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -636,6 +653,9 @@ class PortHistory(_message.Message):
 
     SERVED_FIELD_NUMBER: _builtins.int
     UNUSED_FIELD_NUMBER: _builtins.int
+    PROBATION_S_FIELD_NUMBER: _builtins.int
+    probation_s: _builtins.float
+    """how long the task must keep listening before it is ready"""
     @_builtins.property
     def served(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
     @_builtins.property
@@ -645,10 +665,11 @@ class PortHistory(_message.Message):
         *,
         served: _abc.Iterable[Global___TargetPort] | None = ...,
         unused: _abc.Iterable[Global___TargetPort] | None = ...,
+        probation_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["served", b"served", "unused", b"unused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["probation_s", b"probation_s", "served", b"served", "unused", b"unused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1548,6 +1569,47 @@ class UpdateConfig(_message.Message):
 Global___UpdateConfig: _TypeAlias = UpdateConfig  # noqa: Y015
 
 @_typing.final
+class OmittedSettings(_message.Message):
+    """The update settings that the user has left out."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPDATE_ORDER_FIELD_NUMBER: _builtins.int
+    UPDATE_FAILURE_ACTION_FIELD_NUMBER: _builtins.int
+    ROLLBACK_ORDER_FIELD_NUMBER: _builtins.int
+    IS_IMAGE_BUILT_FIELD_NUMBER: _builtins.int
+    update_order: _builtins.bool
+    update_failure_action: _builtins.bool
+    rollback_order: _builtins.bool
+    is_image_built: _builtins.bool
+    def __init__(
+        self,
+        *,
+        update_order: _builtins.bool | None = ...,
+        update_failure_action: _builtins.bool | None = ...,
+        rollback_order: _builtins.bool | None = ...,
+        is_image_built: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "is_image_built", b"is_image_built", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__rollback_order: _TypeAlias = _typing.Literal["rollback_order"]  # noqa: Y015
+    _WhichOneofArgType__rollback_order: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order"]  # noqa: Y015
+    _WhichOneofReturnType__update_failure_action: _TypeAlias = _typing.Literal["update_failure_action"]  # noqa: Y015
+    _WhichOneofArgType__update_failure_action: _TypeAlias = _typing.Literal["_update_failure_action", b"_update_failure_action"]  # noqa: Y015
+    _WhichOneofReturnType__update_order: _TypeAlias = _typing.Literal["update_order"]  # noqa: Y015
+    _WhichOneofArgType__update_order: _TypeAlias = _typing.Literal["_update_order", b"_update_order"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__rollback_order) -> _WhichOneofReturnType__rollback_order | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__update_failure_action) -> _WhichOneofReturnType__update_failure_action | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__update_order) -> _WhichOneofReturnType__update_order | None: ...
+
+Global___OmittedSettings: _TypeAlias = OmittedSettings  # noqa: Y015
+
+@_typing.final
 class EndpointSpec(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1880,6 +1942,7 @@ class ServiceSpec(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     AUTOSCALING_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
@@ -1901,6 +1964,10 @@ class ServiceSpec(_message.Message):
     def autoscaling(self) -> Global___AutoscalingPolicy: ...
     @_builtins.property
     def backup(self) -> Global___BackupPolicy: ...
+    @_builtins.property
+    def omitted(self) -> Global___OmittedSettings:
+        """without it, every setting counts as explicit"""
+
     def __init__(
         self,
         *,
@@ -1915,10 +1982,11 @@ class ServiceSpec(_message.Message):
         release: Global___ReleasePolicy | None = ...,
         autoscaling: Global___AutoscalingPolicy | None = ...,
         backup: Global___BackupPolicy | None = ...,
+        omitted: Global___OmittedSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "mode", b"mode", "release", b"release", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "mode", b"mode", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2364,6 +2432,7 @@ class Service(_message.Message):
     ORIGIN_FIELD_NUMBER: _builtins.int
     MEMBER_WAIT_FIELD_NUMBER: _builtins.int
     MEMBER_OVERRIDE_FIELD_NUMBER: _builtins.int
+    HAS_SAFE_DEFAULTS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2373,6 +2442,7 @@ class Service(_message.Message):
     spec_revision: _builtins.int
     retry_revision: _builtins.int
     """slots that ran out of restart attempts before this revision are retried"""
+    has_safe_defaults: _builtins.bool
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
@@ -2437,10 +2507,11 @@ class Service(_message.Message):
         origin: Global___VersionOrigin | None = ...,
         member_wait: Global___MemberWait | None = ...,
         member_override: Global___MemberOverride | None = ...,
+        has_safe_defaults: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "id", b"id", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -3984,6 +4055,7 @@ class ClusterSpec(_message.Message):
     ACCESS_FIELD_NUMBER: _builtins.int
     LOGS_FIELD_NUMBER: _builtins.int
     MESH_FIELD_NUMBER: _builtins.int
+    DEFAULTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     heartbeat_period_s: _builtins.float
     task_history_limit: _builtins.int
@@ -3995,6 +4067,8 @@ class ClusterSpec(_message.Message):
     rebalance_after_s: _builtins.float
     autolock: _builtins.bool
     data_path_port: _builtins.int
+    defaults: Global___Defaults.ValueType
+    """an update without it keeps the present ones"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -4029,10 +4103,11 @@ class ClusterSpec(_message.Message):
         access: Global___AccessSpec | None = ...,
         logs: Global___LogSettings | None = ...,
         mesh: Global___MeshSpec | None = ...,
+        defaults: Global___Defaults.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "default_addr_mask", b"default_addr_mask", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "logs", b"logs", "mesh", b"mesh", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "logs", b"logs", "mesh", b"mesh", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "defaults", b"defaults", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "logs", b"logs", "mesh", b"mesh", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__default_addr_mask: _TypeAlias = _typing.Literal["default_addr_mask"]  # noqa: Y015
     _WhichOneofArgType__default_addr_mask: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask"]  # noqa: Y015

@@ -36,7 +36,7 @@ from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError, precondition
 from swarmpy.model import features
 from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.states import Availability, NodeRole, enum_name
+from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
 from swarmpy.units import parse_lifetime_s
 
 if TYPE_CHECKING:
@@ -45,6 +45,11 @@ if TYPE_CHECKING:
 SETTINGS_FLAGS: Final = (
     Flag("autolock", "", "Require an unlock key when a manager restarts; disable with --autolock=false"),
     Flag("cert-expiry", "DURATION", "Validity period of node certificates (default: 2160h)"),
+    Flag(
+        "defaults",
+        "safe|docker",
+        "Defaults for updates and for services that share a volume (default: safe)",
+    ),
     Flag("dispatcher-heartbeat", "DURATION", "Heartbeat period of workers (default: 2s)"),
     Flag("max-snapshots", "NUMBER", "Number of old Raft snapshots to keep (default: 0)"),
     Flag(
@@ -318,6 +323,7 @@ def _format_flag_names(names: Iterable[str]) -> str:
 def _apply_settings(spec: ClusterSpec, flags: FlagValues) -> ClusterSpec:
     values = {
         "autolock": flags.optional_bool("autolock"),
+        "defaults": flags.parse("defaults", _parse_defaults),
         "node_cert_expiry_s": flags.duration_s("cert-expiry"),
         "heartbeat_period_s": _heartbeat_s(flags),
         "keep_old_snapshots": flags.number("max-snapshots"),
@@ -334,6 +340,12 @@ def _apply_settings(spec: ClusterSpec, flags: FlagValues) -> ClusterSpec:
         "mesh": requested_mesh(flags),
     }
     return msgspec.structs.replace(spec, **{k: v for k, v in values.items() if v is not None})
+
+
+def _parse_defaults(text: str) -> Defaults:
+    if text.lower() not in ("safe", "docker"):
+        raise ValueError("use one of safe, docker")
+    return Defaults[text.upper()]
 
 
 def _heartbeat_s(flags: FlagValues) -> float | None:
