@@ -60,6 +60,8 @@ from swarmpy.manager.certificates.loop import CertificateLoop
 from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.channels import ChannelCache
 from swarmpy.manager.compaction import LogCompactor
+from swarmpy.manager.deploys.loop import DeployTracker
+from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.hooks.loop import HookRunner
@@ -171,9 +173,8 @@ class Manager:
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
-        self._api_store = GuardedStore(
-            self._store, (check_roles, check_changes, check_quotas), (self._audit.record_changes,)
-        )
+        recorders = (partial(track_deploys, clock), self._audit.record_changes)
+        self._api_store = GuardedStore(self._store, (check_roles, check_changes, check_quotas), recorders)
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
         )
@@ -365,6 +366,7 @@ class Manager:
                 AuxiliaryLoop.REBALANCER: lambda: Rebalancer(store, clock, scheduler.plan_moves),
                 AuxiliaryLoop.SCHEDULES: lambda: CronScheduler(store, clock),
                 AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
+                AuxiliaryLoop.DEPLOYS: lambda: DeployTracker(store, clock),
                 AuxiliaryLoop.ENFORCER: lambda: ConstraintEnforcer(store, dispatcher.reconnects.throttle),
                 AuxiliaryLoop.REAPER: lambda: TaskReaper(store),
                 AuxiliaryLoop.PAYLOAD_REAPER: lambda: SecretAndConfigDataReaper(store, clock),

@@ -18,6 +18,7 @@ from swarmpy.api.v1 import (
     audit_pb2_grpc,
     backups_pb2_grpc,
     control_pb2_grpc,
+    deploys_pb2_grpc,
     dispatcher_pb2_grpc,
     edge_pb2_grpc,
     events_pb2_grpc,
@@ -54,6 +55,7 @@ from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_n
 from swarmpy.manager.api.backups import BackupsServicer
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
 from swarmpy.manager.api.containers import AttachmentsServicer, ContainerAttachments
+from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder, check_storable
 from swarmpy.manager.api.log_search import LogsServicer
@@ -268,6 +270,7 @@ class GrpcServers:
         edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         upgrades_pb2_grpc.add_UpgradesServicer_to_server(UpgradesServicer(self.api_store, self.clock), server)
         common, destinations = (self.api_store, self.clock, self.random_bytes), Destinations(self._explain)
+        deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(*common), server)
         transfers_pb2_grpc.add_TransfersServicer_to_server(TransfersServicer(*common, destinations), server)
         backups_pb2_grpc.add_BackupsServicer_to_server(BackupsServicer(*common, self.backup_calls), server)
         restores = RestoresServicer(*common, self.backup_calls, destinations)

@@ -22,6 +22,7 @@ class Principal:
 
     `user` is a user's name, `token:<name>` for a token with its own grants, or `sso:<name>` for a session. `token_id`
     is empty for the local admin. `source` is the client's address, and `method` is `/package.Service/Method`.
+    `in_deploy` is the id of the stack deploy that the call is part of, if any.
     """
 
     user: str
@@ -30,6 +31,7 @@ class Principal:
     user_id: str = ""
     source: str = ""
     method: str = ""
+    in_deploy: str = ""
     _roles: dict[str, Role | None] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property  # a list asks once for each row

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NoReturn
 
@@ -84,6 +85,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         caller, policy = await self._identify(method, metadata, context), policy_of(method)
         if caller.token_id:
             self._on_token_use(caller.token_id)
+        if in_deploy := getattr(request, "in_deploy", ""):
+            caller = replace(caller, in_deploy=in_deploy)
         with acting_as(caller):
             try:
                 check_policy(caller)

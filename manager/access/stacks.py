@@ -10,6 +10,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts import AlertMute
 from swarmpy.model.backup import BackupStatus
 from swarmpy.model.config import Config
+from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.history import DeployRecord
 from swarmpy.model.network import Network
 from swarmpy.model.payloads import Payload, split_payload_id
@@ -41,7 +42,7 @@ def owning_stack(view: StoreView, table: Table[Any], row: Any) -> str | None:
         return stack_of(row)
     if table.scope is Scope.SERVICE:
         return stack_of_service(view, row.service_id)
-    if isinstance(row, DeployRecord | SwarmImage):
+    if isinstance(row, DeployRecord | StackDeploy | SwarmImage):
         return row.stack
     if isinstance(row, AlertMute):
         return row.owning_stack

@@ -101,7 +101,7 @@ class FilteredView:
             return role
         if table.scope is Scope.SERVICE:
             return self._role_on_service(row.service_id)
-        if table is tables.SWARM_IMAGES or (table is tables.BACKUPS and row.volume):
+        if table in (tables.SWARM_IMAGES, tables.STACK_DEPLOYS) or (table is tables.BACKUPS and row.volume):
             return self._caller.role_on(row.stack)
         if table is tables.ALERT_MUTES:  # one of a node or the cluster can affect any stack
             return Role.VIEWER if row.owning_stack is None else self._caller.role_on(row.stack)

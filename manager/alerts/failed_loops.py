@@ -20,6 +20,7 @@ class AuxiliaryLoop(enum.Enum):
     AUTOSCALER = "replica counts do not change, and idle services do not start for their clients"
     BACKUPS = "no backups are made"
     CERTIFICATES = "certificates of routes are not issued or renewed"
+    DEPLOYS = "later failures of services may be shown as the result of their deploy"
     ENFORCER = "tasks stay on nodes that no longer meet their constraints"
     EVENT_HISTORY = "the event history has gaps"
     HOOKS = "updates with a before-update command wait"

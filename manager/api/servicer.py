@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
@@ -25,6 +24,7 @@ from swarmpy.manager.api.command_runs import run_spec, waiting_for_exec
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi, without_data
 from swarmpy.manager.api.data_overrides import acknowledge_data, override_member_wait, release_claims
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
+from swarmpy.manager.api.deploys import checked_source
 from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.logs import LogSubscriptionBroker, read_logs
 from swarmpy.manager.api.mesh import MeshApi
@@ -443,11 +443,7 @@ def _auth(request: pb.CreateServiceRequest | pb.UpdateServiceRequest) -> Registr
 
 
 def _source(request: pb.CreateServiceRequest | pb.UpdateServiceRequest) -> SourceRevision | None:
-    if not request.HasField("source"):
-        return None
-    if not re.fullmatch("[0-9a-f]{40}|[0-9a-f]{64}", request.source.commit):
-        raise invalid("the source's commit is not a Git commit: give all of its 40 or 64 hexadecimal digits")
-    return from_proto(request.source, SourceRevision)
+    return checked_source(request.source) if request.HasField("source") else None
 
 
 def _fill_without_data(entry: types.Config | types.Secret, row: Config | Secret) -> None:

@@ -22,6 +22,7 @@ from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.certificate import Certificate, IssuerKey
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
+from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.history import DeployRecord, HistoryEntry
 from swarmpy.model.join_token import LimitedJoinToken
 from swarmpy.model.network import Network
@@ -263,3 +264,6 @@ ALERT_MUTES: Final[Table[AlertMute]] = Table(
     29, "alert_mutes", "alert mute", AlertMute, Scope.CUSTOM, features.ALERT_MUTES
 )
 TOKEN_USES: Final[Table[TokenUse]] = Table(30, "token_uses", "token use", TokenUse, Scope.ADMIN, features.TOKEN_USES)
+STACK_DEPLOYS: Final[Table[StackDeploy]] = Table(
+    31, "stack_deploys", "deploy", StackDeploy, Scope.CUSTOM, features.STACK_DEPLOYS, (_by("stack"),), is_derived=True
+)

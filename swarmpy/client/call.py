@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
+from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeVar
 
 import grpc
@@ -17,6 +18,9 @@ from swarmpy.ids import RandomBytes, new_id
 DEFAULT_TIMEOUT_S: Final = 10.0
 PAGE_SIZE: Final = 1000
 FIRST_PAUSE_S: Final = 0.03
+
+CURRENT_DEPLOY: Final = ContextVar("deploy", default="")
+"""The id of the stack deploy that writes are part of; see `Deploys.writing`."""
 
 Req = TypeVar("Req", contravariant=True)
 Res = TypeVar("Res", covariant=True)
@@ -69,6 +73,8 @@ class Caller:
             SwarmError: the server rejected the request or did not respond by the deadline.
         """
         limit_s = self.timeout_s if timeout_s is None else timeout_s
+        if (deploy_id := CURRENT_DEPLOY.get()) and hasattr(request, "in_deploy"):
+            request.in_deploy = deploy_id
         deadline_s: float | None = None
         errors: list[SwarmError] = []
 

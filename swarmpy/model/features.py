@@ -175,6 +175,9 @@ MESH: Final = 8
 SAFE_DEFAULTS: Final = 9
 """Minimum feature level for the choice of defaults, and for recording which settings a spec has left out."""
 
+STACK_DEPLOYS: Final = 9
+"""Minimum feature level for the order and the history of a stack's deploys."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

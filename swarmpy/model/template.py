@@ -37,6 +37,16 @@ def task_template(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
     return msgspec.structs.replace(task, placement=distribution, container=container), port_keys
 
 
+def lasting_template(spec: ServiceSpec) -> Template:
+    """Return the task template without what restarts and rotations change, since those carry an update forward."""
+    replace, container = msgspec.structs.replace, spec.task.container
+    secrets, configs = (
+        tuple(replace(one, payload="") for one in ones) for ones in (container.secrets, container.configs)
+    )
+    task = replace(spec.task, force_update=0, container=replace(container, secrets=secrets, configs=configs))
+    return task_template(task, target_ports(spec))
+
+
 def without_owner(mount: Mount) -> Mount:
     """Return a mount without `OWNER_LABEL`, which comes and goes as deployers and admins deploy the same file."""
     if OWNER_LABEL not in mount.labels:

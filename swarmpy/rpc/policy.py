@@ -137,6 +137,10 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "ConvertToMesh": Policy(Runs.LEADER, Role.ADMIN, "convert the swarm to the mesh"),
         "SaveSnapshot": Policy(Runs.READ, Role.ADMIN, "save a snapshot", audit=Audit.CALL),
     },
+    "Deploys": {
+        "ListDeploys": Policy(Runs.READ, Role.VIEWER, "view deploys"),
+        "GetDeployTicket BeginDeploy EndDeploy": Policy(Runs.LEADER, Role.DEPLOYER, "deploy stacks"),
+    },
     "Access": {
         "WhoAmI": Policy(Runs.READ, None, "identify itself"),
         "ListTokens": Policy(Runs.READ, None, "manage its own tokens"),

@@ -13,7 +13,7 @@ import grpc.aio
 import msgspec
 
 from scripts.cluster.credentials import connect_as
-from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, events_pb2_grpc, sso_pb2_grpc
+from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, deploys_pb2_grpc, events_pb2_grpc, sso_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
 from swarmpy.clock import SystemClock
@@ -24,12 +24,14 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.users import AccessServicer
+from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
 from swarmpy.model.access import Grant, Role
@@ -95,12 +97,13 @@ async def access_api():
         (state_dir / "run").mkdir()
         harness = AccessHarness(state_dir, store, stack)
         clock, random_bytes = harness.clock, random_source()
-        guarded = GuardedStore(store, (check_roles, check_changes, check_quotas), ())
+        guarded = GuardedStore(store, (check_roles, check_changes, check_quotas), (partial(track_deploys, clock),))
         callers = CallerInterceptor(store, clock, harness.read_barrier, None, lambda _: None)
         server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(), callers))
         control = control_servicer(guarded, clock, random_bytes, store)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
+        deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(guarded, clock, random_bytes), server)
         audit = AuditTrail(store, clock, lambda record: store.update(lambda tx: audit_log.append(tx, record)))
         sessions = SessionWriter(store, audit, harness.forwarder)
         logins = SsoLogins(store, clock, random_bytes, audit, harness.issuer, sessions)

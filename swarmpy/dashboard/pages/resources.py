@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from swarmpy.client import Client
-from swarmpy.dashboard.links import route_url
 from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.pages.base import PAGE_SIZE, Page, PageContext, by_name, find, sort_key
 from swarmpy.dashboard.queries import CachedQueryResult
@@ -18,6 +17,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.stats import RouteStats
+from swarmpy.model.urls import route_url
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.parsing.routes import format_options
 

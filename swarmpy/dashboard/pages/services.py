@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 from swarmpy.client import Client
 from swarmpy.client.release_reports import release_lines
 from swarmpy.dashboard.charts import usage_charts
-from swarmpy.dashboard.links import port_urls, route_url
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, by_name, find, sort_key
 from swarmpy.dashboard.pages.logs import MAX_TASK_CHOICES, log_page
 from swarmpy.dashboard.pages.resources import route_listing
@@ -26,6 +25,7 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.stats import Usage
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import TaskCounts
+from swarmpy.model.urls import port_urls, route_url
 
 TABS: Final = (
     "tasks",

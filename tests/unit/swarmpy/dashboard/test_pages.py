@@ -13,7 +13,6 @@ from yarl import URL
 from swarmpy.client import Change, Changes, Code, SwarmError
 from swarmpy.dashboard import server
 from swarmpy.dashboard.charts import CPU, draw_chart
-from swarmpy.dashboard.links import port_urls, route_url
 from swarmpy.dashboard.pages.events import select_events
 from swarmpy.dashboard.pages.services import TABS
 from swarmpy.dashboard.spec_changes import spec_changes
@@ -42,6 +41,7 @@ from swarmpy.model.service import Endpoint, Service, UpdateStatus
 from swarmpy.model.states import ModeKind, MountType, NodeState, TaskState, UpdateState
 from swarmpy.model.stats import NodeStats, RouteStats, ServiceStats, StatsPoint, Usage
 from swarmpy.model.task import Task
+from swarmpy.model.urls import port_urls, route_url
 from swarmpy.model.verdict import NodeVerdict
 from swarmpy.model.volume import LocalVolume
 from swarmpy.model.volume_transfer import VolumeTransfer

@@ -36,6 +36,14 @@ def port_urls(service: Service, nodes: Iterable[Node]) -> list[str]:
     return urls
 
 
+def site_urls(services: Iterable[Service], edge: EdgeSpec, nodes: Iterable[Node]) -> list[str]:
+    """Return the URLs of services: those of their routes, followed by those of their published ports."""
+    services, nodes = list(services), list(nodes)
+    routed = (route_url(route, edge) for service in services for route in service.spec.routes)
+    published = (url for service in services if service.endpoint.ports for url in port_urls(service, nodes))
+    return list(dict.fromkeys(filter(None, (*routed, *published))))
+
+
 def _is_address(text: str) -> bool:
     try:
         ip_address(text)

@@ -1,0 +1,99 @@
+"""The deploys of a stack: their order, their authors and their results."""
+
+import enum
+from datetime import UTC, datetime
+from typing import Final, Self
+
+from swarmpy.model.base import Model
+from swarmpy.model.service import SourceRevision
+
+MAX_DEPLOYS: Final = 20
+"""The number of deploys in a stack's history."""
+
+
+class DeployResult(enum.IntEnum):
+    """INTERRUPTED means that the client stopped before it had submitted everything, without reporting an error."""
+
+    IN_PROGRESS = 0
+    SUCCEEDED = 1
+    FAILED = 2
+    ROLLED_BACK = 3
+    SUPERSEDED = 4
+    INTERRUPTED = 5
+
+    @property
+    def label(self) -> str:
+        return self.name.lower().replace("_", " ")
+
+
+class DeployTicket(Model, frozen=True, order=True):
+    """When a deploy's command started: the store's revision and, to order equal ones, the leader's Unix time."""
+
+    revision: int = 0
+    issued_at: float = 0.0
+
+
+class DeployedService(Model, frozen=True):
+    """A service as a deploy has left it. `spec_version` is 0 until it exists."""
+
+    name: str
+    spec_version: int = 0
+    spec_revision: int = 0
+    is_changed: bool = False
+
+
+class StackDeploy(Model, frozen=True):
+    """One `stack deploy` that has passed its checks and its build. `number` counts a stack's deploys from 1.
+
+    Attributes:
+        subject, author: those of the commit `source`, as the client reports them.
+        services: all that it deploys, including those that it leaves as they are.
+        data: the names of the secrets and configs that it deploys.
+        is_partial: it deploys only chosen services.
+        is_submitted: the client has made all its changes.
+        is_undone: a user has rolled it back, so it may make no more changes.
+        updated_at: the time of its latest change.
+        result, message, urls: stored once `ended_at` is set, and until then derived for each read.
+    """
+
+    id: str
+    stack: str
+    number: int = 0
+    ticket: DeployTicket = DeployTicket()
+    user: str = ""
+    source: SourceRevision | None = None
+    subject: str = ""
+    author: str = ""
+    services: tuple[DeployedService, ...] = ()
+    data: tuple[str, ...] = ()
+    is_partial: bool = False
+    is_submitted: bool = False
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    ended_at: float = 0.0
+    result: DeployResult = DeployResult.IN_PROGRESS
+    message: str = ""
+    urls: tuple[str, ...] = ()
+    is_undone: bool = False
+    version: int = 0
+
+    @property
+    def summary(self) -> str:
+        """Who deployed what and when, such as `ann deployed 3f2a1c9 "Fix the cart" at 2026-03-01 12:00:05 UTC`."""
+        what = f"stack {self.stack}" if self.source is None else self.source.short
+        subject = f' "{self.subject}"' if self.subject else ""
+        at = datetime.fromtimestamp(self.created_at, UTC)
+        return f"{self.user} deployed {what}{subject} at {at:%Y-%m-%d %H:%M:%S} UTC"
+
+    def overlaps(self, other: Self) -> bool:
+        """Return whether two deploys of a stack concern a common service. A whole deploy concerns all of them."""
+        names = {service.name for service in self.services}
+        return not (self.is_partial and other.is_partial) or any(one.name in names for one in other.services)
+
+
+def superseded_message(later: StackDeploy) -> str:
+    """Return the error of a deploy that has lost to `later`."""
+    return (
+        f"a deploy that started later has superseded this one: {later.summary}. To replace it with your version, "
+        "deploy again"
+    )
