@@ -11,29 +11,30 @@ import math
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing
-from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2, dispatcher_pb2, logs_pb2_grpc
 from swarmpy.api.v1 import logs_pb2 as pb
 from swarmpy.clock import Clock
-from swarmpy.errors import invalid, not_found
+from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.log_results import MAX_LAST_BYTES, Entry, NodeLogRequests, NodeResult, last_entries, merge
+from swarmpy.manager.api.log_subject import LogSubject, TaskTracker
 from swarmpy.manager.api.logs import (
     LogSubscriptionBroker,
-    TaskSelection,
     find_service_or_task,
+    read_chunks,
     read_last_lines,
-    subscribe_to_tasks,
+    with_node_names,
 )
 from swarmpy.manager.api.resolve import find_task
 from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.hook import hook_job_name
@@ -41,6 +42,7 @@ from swarmpy.model.logs.log_options import has_local_copy
 from swarmpy.model.logs.search import (
     MIN_ID_PREFIX,
     FoundLine,
+    LogContext,
     LoggedTask,
     LogQuery,
     LogSelector,
@@ -49,42 +51,10 @@ from swarmpy.model.logs.search import (
 )
 from swarmpy.model.node import Capability
 from swarmpy.model.service import Service
-from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
 MAX_REF_CHARACTERS: Final = 256
-
-
-@dataclass(frozen=True, slots=True)
-class _Subject:
-    """What a request names: every service that has the `name` or is in the `stack`, one service, or one task.
-
-    `ref` is what the nodes match against their removed tasks. `exists` is whether the store has the subject.
-    """
-
-    ref: str = ""
-    name: str = ""
-    stack: str = ""
-    service_id: str = ""
-    task_id: str = ""
-    exists: bool = True
-
-    def tasks(self, view: StoreView) -> list[Task]:
-        """Return its tasks in the store that the caller may read the logs of."""
-        if self.task_id:
-            return [task] if (task := view.get(TASKS, self.task_id)) else []
-        named = view.find(SERVICES, "stack", self.stack) if self.stack else view.find(SERVICES, "name", self.name)
-        services = (*named, *filter(None, [view.get(SERVICES, self.service_id)]))
-        tasks = (task for one in services if self._has(one) for task in view.find(TASKS, "service_id", one.id))
-        return [task for task in tasks if task.state is not TaskState.REJECTED]
-
-    def includes(self, view: StoreView, task: Task) -> bool:
-        service = view.get(SERVICES, task.service_id)
-        return task.id == self.task_id or (service is not None and self._has(service))
-
-    def _has(self, service: Service) -> bool:
-        is_named = service.stack == self.stack if self.stack else service.name == self.name
-        return (is_named or service.id == self.service_id) and current_caller().may(Role.LOG_READER, service.stack)
+_STDERR: Final = 2
 
 
 class LogsServicer(logs_pb2_grpc.LogsServicer):
@@ -107,26 +77,35 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
     async def SearchLogs(self, request: pb.SearchLogsRequest, context: Any) -> AsyncIterator[pb.SearchLogsResponse]:  # noqa: N802  # gRPC's name
         subject = _resolve(self._store.view(), request.ref, request.stack)
         query, started_at = _to_query(request), self._clock.now()
-        yield pb.SearchLogsResponse()  # tells the client that it has reached the leader
-        with ExitStack() as open_requests:
-            results = await self._ask_nodes(subject, query, open_requests)
-            if not _is_found(subject, results) and (prefixed := _find_in_store(self._store.view(), request.ref)):
-                subject, results = prefixed, await self._ask_nodes(prefixed, query, open_requests)
-            _require_found(subject, results)
-            async with aclosing(self._stored_lines(results, query.last)) as responses:
+        follow = request.follow and not 0 < request.until < started_at
+        yield pb.SearchLogsResponse(has_context=True)  # tells the client that it has reached the leader
+        with ExitStack() as trackers:
+            with ExitStack() as open_requests:
+                tracker = trackers.enter_context(TaskTracker(self._store, subject, follow=follow))
+                results = await self._ask_nodes(subject, query, open_requests)
+                if not _is_found(subject, results) and (prefixed := _find_in_store(self._store.view(), request.ref)):
+                    tracker = trackers.enter_context(TaskTracker(self._store, prefixed, follow=follow))
+                    subject, results = prefixed, await self._ask_nodes(prefixed, query, open_requests)
+                _require_found(subject, results)
+                async with aclosing(self._stored_lines(results, query.last)) as responses:
+                    async for response in responses:
+                        yield response
+            searched = {one.node.id: one.searched_at for one in results if one.searched_at}
+            # Without a pattern, a subscription can read an older node's current tasks.
+            yield pb.SearchLogsResponse(missing=_missing(one for one in results if one.is_supported or request.grep))
+            warnings = (*_without_local_copy(self._store.view(), subject), *_without_context(results, query))
+            yield pb.SearchLogsResponse(warnings=warnings)
+            caught_up = pb.SearchLogsResponse(caught_up_at=min(searched.values(), default=started_at))
+            if follow:
+                yield caught_up
+            if query.context and query.tail == 0:  # a match that was left out must not get context either
+                query = replace(query, context=replace(query.context, since=max(query.since, caught_up.caught_up_at)))
+            async with aclosing(self._subscribe(tracker, query, searched, follow=follow)) as responses:
                 async for response in responses:
                     yield response
-        searched = {one.node.id: one.searched_at for one in results if one.searched_at}
-        # Without a pattern, a subscription can read an older node's current tasks.
-        yield pb.SearchLogsResponse(missing=_missing(one for one in results if one.is_supported or request.grep))
-        yield pb.SearchLogsResponse(warnings=_without_local_copy(self._store.view(), subject))
-        caught_up = pb.SearchLogsResponse(caught_up_at=min(searched.values(), default=started_at))
-        follows = request.follow and not 0 < request.until < started_at
-        if follows:
-            yield caught_up
-        async with aclosing(self._subscribe(subject, request, searched, follow=follows)) as responses:
-            async for response in responses:
-                yield response
+        if follow:
+            ending = "has stopped" if subject.task_id else "was removed"
+            yield pb.SearchLogsResponse(warnings=[f"{subject} {ending}: no more lines will follow"])
         yield caught_up
 
     async def QuoteLogs(self, request: pb.QuoteLogsRequest, context: Any) -> pb.QuoteLogsResponse:  # noqa: N802  # the same
@@ -140,12 +119,14 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             results = await self._ask_nodes(subject, None, open_requests)
             if subject.name:  # its before-update commands had the same secrets to leak
                 job_name = hook_job_name(subject.name)
-                results += await self._ask_nodes(_Subject(job_name, name=job_name), None, open_requests)
+                results += await self._ask_nodes(LogSubject(job_name, name=job_name), None, open_requests)
         _require_found(subject, results)
         tasks, size_bytes = sum(one.task_count for one in results), sum(one.purged_bytes for one in results)
         return pb.PurgeLogsResponse(tasks=tasks, size_bytes=size_bytes, missing=_missing(results))
 
-    async def _ask_nodes(self, subject: _Subject, query: LogQuery | None, open_requests: ExitStack) -> list[NodeResult]:
+    async def _ask_nodes(
+        self, subject: LogSubject, query: LogQuery | None, open_requests: ExitStack
+    ) -> list[NodeResult]:
         """Start a search or, without a query, a purge on all nodes, and wait for the first result of each."""
         view, request_id = self._store.view(), new_id(self._random_bytes)
         grants = tuple(Grant(grant.role, grant.stacks) for grant in current_caller().grants)
@@ -176,39 +157,41 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             yield response
 
     async def _subscribe(
-        self, subject: _Subject, request: pb.SearchLogsRequest, searched: Mapping[str, float], *, follow: bool
+        self, tracker: TaskTracker, query: LogQuery, searched: Mapping[str, float], *, follow: bool
     ) -> AsyncGenerator[pb.SearchLogsResponse]:
-        """Yield the lines that the search did not cover. `searched` has the time that it reached on each node."""
-        known: dict[str, LoggedTask] = {}
+        """Yield the lines that the search did not cover. `searched` has the time that it reached on each node.
 
-        def is_wanted(task: Task) -> bool:
-            view = self._store.view()
-            node, service = view.get(NODES, task.node_id), view.get(SERVICES, task.service_id)
-            if node is None or not (follow if Capability.KEPT_LOGS in node.description.capabilities else not grep):
+        Raises:
+            SwarmError: UNAVAILABLE if the tracker has lost tasks. The client then resumes with a search, which finds
+                them on the nodes.
+        """
+
+        def is_wanted(task: LoggedTask) -> bool:
+            if (node := self._store.view().get(NODES, task.node_id)) is None:
                 return False
-            name = service.name if service else ""
-            known[task.id] = LoggedTask(task.id, task.service_id, name, slot=str(task.place), node_id=node.id)
-            return True
+            return follow if Capability.KEPT_LOGS in node.description.capabilities else not query.grep
 
-        grep, tail = request.grep, _optional(request, "tail")
-        wanted = control_pb2.LogsRequest(follow=follow, since=request.since, until=request.until)
-        if (count := _optional(request, "last") if tail is None else tail) is not None:
-            wanted.tail = count
-        for task in subject.tasks(self._store.view()):
+        count = query.last if query.tail is None else query.tail
+        request = control_pb2.LogsRequest(follow=follow, tail=count, since=query.since, until=query.until)
+        tasks = tracker.take_new()
+        for task in tasks:
             since = math.nextafter(searched[task.node_id], math.inf) if task.node_id in searched else 0.0
-            if since := max(since and max(since, request.since), request.task_since.get(task.id, 0.0)):
-                wanted.task_since[task.id] = since
-        selection = TaskSelection(
-            lambda view: filter(is_wanted, subject.tasks(view)),
-            lambda view, task: subject.includes(view, task) and is_wanted(task),
-        )
-        async with aclosing(subscribe_to_tasks(self._store, self._broker, wanted, selection, grep)) as responses:
-            async for response in responses:
-                lines = (line for line in response.lines if line.task_id in known)
-                for page in self._to_responses((_to_found_line(line), known[line.task_id]) for line in lines):
+            if since := max(since and max(since, query.since), query.task_since.get(task.id, 0.0)):
+                request.task_since[task.id] = since
+        async with (
+            self._broker.subscribe(request, query) as reader,
+            aclosing(read_chunks(self._store, reader, tracker, tasks, follow=follow, is_wanted=is_wanted)) as chunks,
+        ):
+            async for _, chunk in chunks:
+                if tracker.has_gap:
+                    break
+                lines = (line for line in chunk.lines if line.task_id in tracker.tasks)
+                for page in self._to_responses((_to_found_line(line), tracker.tasks[line.task_id]) for line in lines):
                     yield page
-                if response.warnings:
-                    yield pb.SearchLogsResponse(warnings=response.warnings)
+                if chunk.problem:
+                    yield pb.SearchLogsResponse(warnings=[with_node_names(self._store.view(), chunk.problem)])
+        if tracker.has_gap:
+            raise SwarmError(Code.UNAVAILABLE, "the reader fell too far behind the logs: search again")
 
     def _to_responses(self, entries: Iterable[Entry]) -> Iterator[pb.SearchLogsResponse]:
         for page in paginate(entries):
@@ -218,32 +201,32 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             yield pb.SearchLogsResponse(page=msgspec.msgpack.encode(page))
 
 
-def _resolve(view: StoreView, ref: str, stack: str) -> _Subject:
+def _resolve(view: StoreView, ref: str, stack: str) -> LogSubject:
     if bool(ref) == bool(stack) or len(ref + stack) > MAX_REF_CHARACTERS:
         raise invalid(f"give either a service, a task or a stack, in at most {MAX_REF_CHARACTERS} characters")
     if stack:
         if not current_caller().may(Role.LOG_READER, stack):
             raise current_caller().denied("read logs", Role.LOG_READER, stack)
-        return _Subject(stack=stack, exists=bool(view.find(SERVICES, "stack", stack)))
+        return LogSubject(stack=stack, exists=bool(view.find(SERVICES, "stack", stack)))
     # A short name of a removed service, such as `db`, may also be the start of an unrelated id. The name comes first.
     is_unambiguous = len(ref) >= MIN_ID_PREFIX or "." in ref or view.find(SERVICES, "name", ref)
-    return (_find_in_store(view, ref) if is_unambiguous else None) or _Subject(ref, name=ref, exists=False)
+    return (_find_in_store(view, ref) if is_unambiguous else None) or LogSubject(ref, name=ref, exists=False)
 
 
-def _find_in_store(view: StoreView, ref: str) -> _Subject | None:
+def _find_in_store(view: StoreView, ref: str) -> LogSubject | None:
     match find_service_or_task(view, ref) if ref else None:
         case Service() as service:
-            return _Subject(ref, name=ref) if ref == service.name else _Subject(service.id, service_id=service.id)
+            return LogSubject(ref, name=ref) if ref == service.name else LogSubject(service.id, service_id=service.id)
         case Task() as task:
-            return _Subject(task.id, task_id=task.id)
+            return LogSubject(task.id, task_id=task.id)
     return None
 
 
-def _is_found(subject: _Subject, results: Sequence[NodeResult]) -> bool:
+def _is_found(subject: LogSubject, results: Sequence[NodeResult]) -> bool:
     return subject.exists or any(result.task_count for result in results)
 
 
-def _require_found(subject: _Subject, results: Sequence[NodeResult]) -> None:
+def _require_found(subject: LogSubject, results: Sequence[NodeResult]) -> None:
     if _is_found(subject, results):
         return
     what = f"stack: {subject.stack}" if subject.stack else f"service or task: {subject.ref}"
@@ -254,18 +237,28 @@ def _require_found(subject: _Subject, results: Sequence[NodeResult]) -> None:
 
 def _to_query(request: pb.SearchLogsRequest) -> LogQuery:
     tail, last = _optional(request, "tail"), _optional(request, "last")
-    check_search(request.grep, tail, last)
-    ends_now = request.follow or tail is not None or last is not None
-    return LogQuery(
-        LogSelector(), request.grep, request.since, request.until, tail, last, dict(request.task_since), ends_now
+    has_context = request.before or request.after
+    query = LogQuery(
+        LogSelector(),
+        grep=request.grep,
+        since=request.since,
+        until=request.until,
+        tail=tail,
+        last=last,
+        task_since=dict(request.task_since),
+        ends_now=request.follow or tail is not None or last is not None,
+        stderr_only=request.stderr_only,
+        context=LogContext(request.before, request.after, request.context_since) if has_context else None,
     )
+    check_search(query)
+    return query
 
 
 def _to_node_request(request_id: str, selector: LogSelector, query: LogQuery | None) -> dispatcher_pb2.LogRequest:
     if query is None:
         return dispatcher_pb2.LogRequest(id=request_id, purge=msgspec.msgpack.encode(selector))
     task_since = {task_id: query.task_since[task_id] for task_id in selector.task_ids if task_id in query.task_since}
-    search = msgspec.structs.replace(query, selector=selector, task_since=task_since)
+    search = replace(query, selector=selector, task_since=task_since)
     return dispatcher_pb2.LogRequest(id=request_id, search=msgspec.msgpack.encode(search))
 
 
@@ -278,7 +271,7 @@ def _missing(results: Iterable[NodeResult]) -> list[pb.MissingNode]:
     return [pb.MissingNode(node_id=one.node.id, name=one.node.name, reason=one.problem) for one in failed.values()]
 
 
-def _without_local_copy(view: StoreView, subject: _Subject) -> list[str]:
+def _without_local_copy(view: StoreView, subject: LogSubject) -> list[str]:
     """Return a warning for each of the subject's services whose log driver leaves nothing to search."""
     services = filter(None, (view.get(SERVICES, one) for one in {task.service_id for task in subject.tasks(view)}))
     return sorted(
@@ -288,6 +281,17 @@ def _without_local_copy(view: StoreView, subject: _Subject) -> list[str]:
     )
 
 
-def _to_found_line(line: control_pb2.LogLine) -> FoundLine:
-    is_stderr = line.stream == control_pb2.LOG_STREAM_STDERR
-    return FoundLine(line.at, line.task_id, is_stderr, line.data if line.partial else line.data + b"\n")
+def _without_context(results: Iterable[NodeResult], query: LogQuery) -> list[str]:
+    """Return a warning for each node that has selected logs, and ignores the search's context or stream."""
+    if not (query.context or query.stderr_only):
+        return []
+    ignored = "show the lines around a match" if query.context else "search standard error alone"
+    return [
+        f"node {result.node.name} runs a release that cannot {ignored}, so lines may be missing: upgrade it"
+        for result in results
+        if result.task_count and Capability.LOG_CONTEXT not in result.node.description.capabilities
+    ]
+
+
+def _to_found_line(line: dispatcher_pb2.WorkerLogLine) -> FoundLine:
+    return FoundLine(line.at, line.task_id, line.stream == _STDERR, line.data, line.starts_group)

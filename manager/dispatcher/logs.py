@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from typing import Final
 
+import msgspec
+
 from swarmpy.api.v1 import control_pb2
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import SwarmError
@@ -17,6 +19,8 @@ from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.logs.position import START_OF_LOG, LogCursor
+from swarmpy.model.logs.search import LogQuery, LogSelector
+from swarmpy.model.node import Capability
 from swarmpy.model.states import NodeState
 
 MAX_QUEUED_CHUNKS: Final = 64
@@ -37,17 +41,19 @@ class ClientLogSubscription:
         request: control_pb2.LogsRequest,
         dispatcher: Dispatcher,
         name: Callable[[ClientLogSubscription], str],
-        grep: str = "",
+        query: LogQuery | None = None,
     ) -> None:
         """
         Args:
             name: returns a new subscription id, by which chunks are routed here.
-            grep: the pattern that the nodes filter by. The caller must not add nodes that would ignore it.
+            query: the search whose pattern, stream and context the nodes select lines by. The caller must not add nodes
+                that would ignore a pattern.
         """
         self._client_request = request
         self._dispatcher = dispatcher
         self._new_id = name
-        self._grep = grep
+        self._query = query or LogQuery(LogSelector())
+        self._follow = request.follow
         self._chunks: asyncio.Queue[tuple[str, pb.LogChunk]] = asyncio.Queue(MAX_QUEUED_CHUNKS)
         self._pending_problems: deque[str] = deque()  # problem messages that did not fit in the queue
         self._positions: dict[
@@ -81,14 +87,27 @@ class ClientLogSubscription:
         """Resume the logs of nodes that have reconnected.
 
         Args:
-            has_log: returns whether the task with a given id still exists.
+            has_log: returns whether a task still exists. Older nodes have no logs of other tasks.
         """
         for node_id in [node_id for node_id in self._disconnected if self._dispatcher.get_session(node_id) is not None]:
             self._disconnected.discard(node_id)
-            self._positions[node_id] = {
-                task: position for task, position in self._positions[node_id].items() if has_log(task)
-            }
+            node = self._dispatcher.view.get(NODES, node_id)
+            if node is None or Capability.KEPT_LOGS not in node.description.capabilities:
+                self._positions[node_id] = {
+                    task: position for task, position in self._positions[node_id].items() if has_log(task)
+                }
             self._resume(node_id)
+
+    def stop_following(self) -> None:
+        """Ask every node once more, for the lines up to the present end of each log.
+
+        A node's `done` would not do instead: it may precede a task that was added, and never comes for a task that was
+        removed before it could start.
+        """
+        self._follow = False
+        self.cancel()
+        self._disconnected.clear()
+        self._stalled.update(self._positions)
 
     async def next(self) -> tuple[str, pb.LogChunk] | None:
         """Return the next chunk and its node, or None once every node is done."""
@@ -101,9 +120,7 @@ class ClientLogSubscription:
                 if not self._pending:
                     return None
             node_id, chunk = await self._chunks.get()
-            if (
-                chunk.done and not self._client_request.follow
-            ):  # in follow mode, more tasks may have been requested since
+            if chunk.done and not self._follow:  # in follow mode, more tasks may have been requested since
                 self._pending.pop(node_id, None)
             if chunk.lines or chunk.problem:
                 return node_id, chunk
@@ -142,9 +159,9 @@ class ClientLogSubscription:
         if node_id not in self._pending or self._pending[node_id][0] is not session:
             return
         del self._pending[node_id]
-        if self._client_request.follow:
+        if self._follow:
             self._disconnected.add(node_id)
-        rest = "resume when it reconnects" if self._client_request.follow else "end here"
+        rest = "resume when it reconnects" if self._follow else "end here"
         problem = f"node {node_id} was disconnected: its logs {rest}"
         if self._chunks.full():
             self._pending_problems.append(problem)
@@ -167,13 +184,13 @@ class ClientLogSubscription:
         """Request the logs of tasks from a node; return a problem message if that fails."""
         session = self._dispatcher.get_session(node_id)
         if session is None:
-            if self._client_request.follow:
+            if self._follow:
                 self._disconnected.add(node_id)
                 row = self._dispatcher.view.get(NODES, node_id)
                 # it is about to reconnect, as all nodes do after a leader election
                 if row is not None and row.state is NodeState.READY:
                     return []
-            suffix = " until it reconnects" if self._client_request.follow else ""
+            suffix = " until it reconnects" if self._follow else ""
             return [f"node {node_id} is not connected: the logs of its {len(task_ids)} task(s) are missing{suffix}"]
         pending = self._pending.get(node_id) or (session, self._new_id(self))
         try:
@@ -186,16 +203,18 @@ class ClientLogSubscription:
     def _build_request(
         self, name: str, task_ids: Collection[str], positions: Mapping[str, LogCursor]
     ) -> pb.LogSubscription:
-        request = self._client_request
+        request, query = self._client_request, self._query
         return pb.LogSubscription(
             id=name,
             task_ids=task_ids,
-            follow=request.follow,
+            follow=self._follow,
             tail=request.tail if request.HasField("tail") else None,
             since=request.since,
             until=request.until,
             task_since=[positions[task_id].since for task_id in task_ids],
-            grep=self._grep,
+            grep=query.grep,
+            stderr_only=query.stderr_only,
+            context=msgspec.msgpack.encode(query.context) if query.context else b"",
         )
 
 
@@ -208,9 +227,11 @@ class LogBroker:
         self._subscriptions: dict[str, ClientLogSubscription] = {}
 
     @asynccontextmanager
-    async def subscribe(self, request: control_pb2.LogsRequest, grep: str = "") -> AsyncIterator[ClientLogSubscription]:
+    async def subscribe(
+        self, request: control_pb2.LogsRequest, query: LogQuery | None = None
+    ) -> AsyncIterator[ClientLogSubscription]:
         """Open a subscription with no nodes yet; the workers are told to stop when the block ends."""
-        subscription = ClientLogSubscription(request, self._dispatcher, self._register, grep)
+        subscription = ClientLogSubscription(request, self._dispatcher, self._register, query)
         try:
             yield subscription
         finally:

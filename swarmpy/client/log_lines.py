@@ -9,7 +9,8 @@ class LogLine(Model, frozen=True):
     """One log line. `at` is a Unix timestamp. `data` keeps the newline in container logs, but not in service logs.
 
     A `partial` line had no newline. It either continues in the next line of the same task and stream, or is the
-    program's final output. Only `search_logs` sets `service`, `slot` and `node_name`.
+    program's final output. Only `search_logs` sets `service`, `slot` and `node_name`. In a search with context,
+    `starts_group` marks a line that does not directly follow its task's previous one.
     """
 
     task_id: str
@@ -21,6 +22,7 @@ class LogLine(Model, frozen=True):
     service: str = ""
     slot: str = ""
     node_name: str = ""
+    starts_group: bool = False
 
 
 class MissingNode(Model, frozen=True):

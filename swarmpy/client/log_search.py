@@ -13,7 +13,7 @@ from swarmpy.api.v1 import logs_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.client.log_lines import LogBatch, LogLine, MissingNode, PurgedLogs
 from swarmpy.client.streams import skip_duplicates
-from swarmpy.errors import SwarmError
+from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.logs.search import LogPage
 
@@ -28,11 +28,17 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
     """Yield the result of a search. If the stream breaks, as in a leader election, resume after the last line."""
     cursors: defaultdict[str, LogCursor] = defaultdict(LogCursor)
     since, caught_up = request.since, False
+    has_context = bool(request.before or request.after)
     while True:
         progressed = False
         try:
             async with aclosing(call.read(lambda: stub.SearchLogs(request), lambda response: response)) as responses:
                 async for response in responses:
+                    if not progressed and not response.has_context and (has_context or request.stderr_only):
+                        raise precondition(
+                            "the leader runs a release that cannot show the lines around a match, or search standard "
+                            "error alone: upgrade all managers"
+                        )
                     progressed = True
                     lines = tuple(skip_duplicates(_to_lines(response.page), cursors))
                     missing = _to_missing(response.missing)
@@ -42,6 +48,8 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
                         since, caught_up = max(request.since, response.caught_up_at), True
                     elif lines and not caught_up:
                         since = lines[-1].at  # stored lines come in time order
+                    if request.stderr_only and not has_context:  # an older node sends both streams
+                        lines = tuple(line for line in lines if line.stderr)
                     if lines or warnings or catches_up:
                         yield LogBatch(lines=lines, warnings=warnings, missing=missing, caught_up=catches_up)
             return
@@ -50,11 +58,14 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
                 raise
         request.since = since
         if caught_up:
+            if request.HasField("tail") and not request.tail:
+                request.context_since = since
             request.ClearField("tail")
             request.ClearField("last")
         for task_id, cursor in cursors.items():
             cursor.prepare_replay()
-            if cursor.since > since:
+            # Context may be held back from before `since`, so such a search resumes each task at its last line.
+            if cursor.since > since or has_context:
                 request.task_since[task_id] = cursor.since
 
 
@@ -77,6 +88,7 @@ def _to_lines(data: bytes) -> Iterable[LogLine]:
             service=task.service,
             slot=task.slot,
             node_name=page.node_names.get(task.node_id, ""),
+            starts_group=line.starts_group,
         )
 
 

@@ -39,6 +39,7 @@ class Capability(enum.StrEnum):
     FILES: secrets, configs and volume subpaths.
     LOGS: remote log drivers and log tags.
     KEPT_LOGS: keeping and searching the logs of removed tasks, and the default log driver.
+    LOG_CONTEXT: log searches with context, or of standard error only, which earlier releases would ignore.
     ENCRYPTION: encrypted overlay networks.
     MACVLAN: macvlan networks, which earlier releases would treat as overlays.
     EDGE: serving routes, which needs HAProxy.
@@ -65,6 +66,7 @@ class Capability(enum.StrEnum):
     FILES = "files"
     LOGS = "logs"
     KEPT_LOGS = "kept-logs"
+    LOG_CONTEXT = "log-context"
     PRIVILEGED = "privileged"
     EDGE = "edge"
     ROUTE_OPTIONS = "route-options"

@@ -71,11 +71,13 @@ def relax(pattern: str, gap: str = "") -> str:
 class LineFilter:
     """Finds the lines that match a pattern. The empty pattern matches all."""
 
-    def __init__(self, pattern: str) -> None:
+    def __init__(self, pattern: str, *, stderr_only: bool = False) -> None:
         """Compile a pattern. Raises ValueError if it is invalid."""
         self._search = _compile(pattern) if pattern else None
-        self._search_plain_rows = _compile_relaxed(pattern, "")
-        self._search_colored_rows = _compile_relaxed(pattern, _STORED_COLORS)
+        self._stderr_only = stderr_only
+        row_pattern = pattern or ("stderr" if stderr_only else "")  # each row has the name of its stream
+        self._search_plain_rows = _compile_relaxed(row_pattern, "")
+        self._search_colored_rows = _compile_relaxed(row_pattern, _STORED_COLORS)
 
     def in_block(self, block: bytes, decode: Callable[[bytes], LogLine | None]) -> list[LogLine]:
         """Return the matching lines in a block of stored rows. Corrupt rows and an unfinished last one are skipped."""
@@ -93,20 +95,25 @@ class LineFilter:
 
         A match whose line continues after `entries` is ended with a newline, since the rest may not match.
         """
+        if self._stderr_only:
+            entries = (entry for entry in entries if entry.stream is Stream.STDERR)
         lines = _join_fragments(entries)
         if (search := self._search) is None:
             return lines
         return [
-            LogLine(line.at, line.stream, line.data + b"\n") if line.is_fragment else line
-            for line in lines
-            if search(_COLOR.sub(b"", line.data).rstrip(b"\r\n"), 0) is not None
+            _terminated(line) for line in lines if search(_COLOR.sub(b"", line.data).rstrip(b"\r\n"), 0) is not None
         ]
 
 
+def whole_lines(entries: Iterable[LogLine]) -> list[LogLine]:
+    """Return all lines in the form that `LineFilter.select` gives to the matches of a pattern."""
+    return list(map(_terminated, _join_fragments(entries)))
+
+
 @lru_cache(8)
-def line_filter(pattern: str) -> LineFilter:
+def line_filter(pattern: str, *, stderr_only: bool) -> LineFilter:
     """Return a filter that the readers of a subscription's tasks share."""
-    return LineFilter(pattern)
+    return LineFilter(pattern, stderr_only=stderr_only)
 
 
 _Search = Callable[[bytes, int], "re.Match[bytes] | None"]
@@ -150,6 +157,10 @@ def _may_have_fragments(block: bytes) -> bool:
     """Return whether a block may have a row as long as a fragment's, by looking for a window without a newline."""
     step = MIN_FRAGMENT_ROW_BYTES // 2
     return any(block.find(b"\n", start, start + step) < 0 for start in range(0, len(block) - step, step))
+
+
+def _terminated(line: LogLine) -> LogLine:
+    return LogLine(line.at, line.stream, line.data + b"\n") if line.is_fragment else line
 
 
 def _join_fragments(entries: Iterable[LogLine]) -> list[LogLine]:

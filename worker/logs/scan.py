@@ -10,9 +10,10 @@ import heapq
 import math
 import os
 from collections import Counter, defaultdict
-from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
-from itertools import chain
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from itertools import chain, dropwhile, takewhile
 from pathlib import Path
 from typing import Final
 
@@ -20,9 +21,10 @@ import msgspec
 
 from swarmpy.model.base import Model
 from swarmpy.model.logs.long_lines import is_partial_line
-from swarmpy.model.logs.search import FoundLine, LoggedTask, LogQuery, paginate
-from swarmpy.worker.logs.format import Stream
-from swarmpy.worker.logs.matching import MIN_FRAGMENT_ROW_BYTES, LineFilter
+from swarmpy.model.logs.search import FoundLine, LogContext, LoggedTask, LogQuery, paginate
+from swarmpy.worker.logs.context import ContextWindow, GroupStart
+from swarmpy.worker.logs.format import LogLine, Stream
+from swarmpy.worker.logs.matching import MIN_FRAGMENT_ROW_BYTES, LineFilter, whole_lines
 from swarmpy.worker.logs.stored_file import OpenLogFile, open_newest_first
 
 MAX_WHOLE_LINE_BYTES: Final = 256 * 1024
@@ -48,6 +50,35 @@ class ScanJob(Model, frozen=True):
     logs: tuple[SearchedLog, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class _Block:
+    """The rows of a file from about one offset to about another. `size` is the file's when the search reached it."""
+
+    file: OpenLogFile
+    start: int
+    end: int
+    size: int
+
+    def read(self) -> bytes:
+        start, end = (_line_boundary(self.file, offset, self.size) for offset in (self.start, self.end))
+        return self.file.read(start, max(end - start, 0))
+
+
+@dataclass(slots=True)
+class _Cutoff:
+    """The start of a tail in one log: after the first `skipped` matches of the time `at`."""
+
+    at: float = 0.0
+    skipped: int = 0
+
+    def admits(self, match: LogLine) -> bool:
+        """Return whether the log's next match is in the tail."""
+        if match.at == self.at and self.skipped:
+            self.skipped -= 1
+            return False
+        return match.at >= self.at
+
+
 def scan_from_file(descriptor: int) -> Iterator[bytes | str]:
     """Run the `ScanJob` in a file. Yield its encoded pages, and then a message if some logs were unreadable."""
     with os.fdopen(descriptor, "rb") as file:
@@ -64,7 +95,8 @@ class LogScanner:
     def __init__(self, job: ScanJob) -> None:
         self._query, self._logs = job.query, job.logs
         self._until = job.query.until or math.inf
-        self._filter = LineFilter(job.query.grep)
+        self._filter = LineFilter(job.query.grep, stderr_only=job.query.stderr_only)
+        self._since = job.query.context.since if job.query.context else job.query.since
         self._block_bytes = min(max(_ALL_BLOCKS_BYTES // max(len(job.logs), 1), _MIN_BLOCK_BYTES), _MAX_BLOCK_BYTES)
         self.unreadable: dict[str, str] = {}
 
@@ -72,17 +104,27 @@ class LogScanner:
         """Yield the result in time order. With `last`, it has at least those lines."""
         query = self._query
         if query.tail is None:
-            return self._merge(self._logs, query.since) if query.last is None else self._tail(self._logs, query.last)
+            return self._all(self._logs) if query.last is None else self._tail(self._logs, query.last)
         groups: defaultdict[str, list[SearchedLog]] = defaultdict(list)
         for log in self._logs:
             groups[f"{log.task.stack}/{log.task.service}" if log.is_removed else log.task.id].append(log)
         tails = (self._tail(group, query.tail) for group in groups.values())
         return heapq.merge(*tails, key=lambda line: line.at)
 
-    def _merge(self, logs: Iterable[SearchedLog], since: float) -> Iterator[FoundLine]:
+    def _all(self, logs: Iterable[SearchedLog]) -> Iterator[FoundLine]:
+        if (context := self._query.context) is None:
+            return self._matches(logs, self._since)
+        return self._merge(logs, lambda log: self._with_context(log, context, _Cutoff()))
+
+    def _matches(self, logs: Iterable[SearchedLog], since: float) -> Iterator[FoundLine]:
+        return self._merge(logs, lambda log: self._blocks(log, since))
+
+    def _merge(
+        self, logs: Iterable[SearchedLog], read: Callable[[SearchedLog], Iterator[list[FoundLine]]]
+    ) -> Iterator[FoundLine]:
         # Each entry has a log's next line or, until the log is opened, None with the time of its first line.
         heap: list[tuple[float, str, FoundLine | None, Iterator[FoundLine]]] = [
-            (log.first_at, log.task.id, None, chain.from_iterable(self._blocks(log, since))) for log in logs
+            (log.first_at, log.task.id, None, chain.from_iterable(read(log))) for log in logs
         ]
         heapq.heapify(heap)
         while heap:
@@ -100,10 +142,10 @@ class LogScanner:
             return
         cutoff = self._find_cutoff(logs, count)
         if cutoff is None:
-            yield from self._merge(logs, self._query.since)
+            yield from self._all(logs)
             return
         at, wanted = cutoff
-        lines = self._merge(logs, at)
+        lines = self._matches(logs, at)
         tied: list[FoundLine] = []
         later = None
         for line in lines:
@@ -112,7 +154,14 @@ class LogScanner:
                 break
             tied.append(line)
         ends = [index for index, line in enumerate(tied) if not is_partial_line(line.data)]
-        yield from tied[ends[-wanted - 1] + 1 :] if len(ends) > wanted else tied
+        first = ends[-wanted - 1] + 1 if len(ends) > wanted else 0
+        if (context := self._query.context) is not None:
+            skipped = Counter(line.task_id for line in tied[:first])
+            yield from self._merge(
+                logs, lambda log: self._with_context(log, context, _Cutoff(at, skipped[log.task.id]))
+            )
+            return
+        yield from tied[first:]
         if later is not None:
             yield later
             yield from lines
@@ -127,7 +176,7 @@ class LogScanner:
         for log in sorted(logs, key=lambda log: log.last_at, reverse=True):
             if total > count and log.last_at < newest[0][0]:
                 break
-            with closing(self._blocks(log, self._query.since, backwards=True)) as blocks:
+            with closing(self._blocks(log, self._since, backwards=True)) as blocks:
                 for lines in blocks:
                     for entry in Counter(line.at for line in lines if not is_partial_line(line.data)).items():
                         heapq.heappush(newest, entry)
@@ -144,33 +193,84 @@ class LogScanner:
     def _blocks(self, log: SearchedLog, since: float, *, backwards: bool = False) -> Generator[list[FoundLine]]:
         """Yield the matching lines of a log, block by block."""
         task_id, until = log.task.id, self._until
-        since = max(since, self._query.task_since.get(task_id, 0.0))
-        if log.last_at < since or log.first_at > until:
-            return
+        if self._query.context is None:
+            since = max(since, self._query.task_since.get(task_id, 0.0))
+        with self._reading(log) as stack:
+            files = self._open(log, since, stack)
+            for file in reversed(files) if backwards else files:
+                blocks = self._blocks_of(file, since)
+                for block in reversed(blocks) if backwards else blocks:
+                    yield [
+                        FoundLine(line.at, task_id, line.stream is Stream.STDERR, line.data)
+                        for line in self._filter.in_block(block.read(), file.layout.decode)
+                        if since <= line.at <= until
+                    ]
+
+    def _with_context(self, log: SearchedLog, context: LogContext, cutoff: _Cutoff) -> Iterator[list[FoundLine]]:
+        """Yield a log's matches from `cutoff` on, with their context. Only the blocks near a match are decoded."""
+        task_id = log.task.id
+        resume_at = self._query.task_since.get(task_id, self._query.since)
+        start_at = max(cutoff.at or resume_at, self._since)
+        with self._reading(log) as stack:
+            files = self._open(log, start_at, stack)
+            blocks = [block for file in files for block in self._blocks_of(file, self._since)]
+            starts = {file: file.find(start_at)[0] - MAX_WHOLE_LINE_BYTES for file in files}
+            window, next_index, follows_unread = ContextWindow(context), 0, False
+            for index, block in enumerate(blocks):
+                if block.end < starts[block.file]:
+                    follows_unread = True  # a match in this block may reach into the next
+                elif follows_unread or window.is_open or self._filter.in_block(block.read(), block.file.layout.decode):
+                    first = self._look_back(blocks, range(next_index, index), window.lookback_lines)
+                    if first > next_index:
+                        window = ContextWindow(context)
+                    for lines in map(self._marked_lines, blocks[first : index + 1]):
+                        marked = [(line, is_match and cutoff.admits(line)) for line, is_match in lines]
+                        sent = list(takewhile(lambda entry: entry[0].at < resume_at, marked))
+                        window.feed(sent)
+                        yield [_to_found_line(line, task_id) for line in window.feed(marked[len(sent) :])]
+                    next_index, follows_unread = index + 1, False
+
+    def _look_back(self, blocks: Sequence[_Block], skipped: range, count: int) -> int:
+        """Return the index from which the skipped blocks have `count` lines, or else that of the first."""
+        for index in reversed(skipped):
+            count -= len(self._marked_lines(blocks[index]))
+            if count <= 0:
+                return index
+        return skipped.start
+
+    def _marked_lines(self, block: _Block) -> list[tuple[LogLine, bool]]:
+        """Return a block's lines in the search's period, each with whether it matches."""
+        data, decode = block.read(), block.file.layout.decode
+        matches = set(self._filter.in_block(data, decode))
+        lines = whole_lines(filter(None, map(decode, data.split(b"\n")[:-1])))
+        return [(line, line in matches) for line in lines if self._since <= line.at <= self._until]
+
+    @contextmanager
+    def _reading(self, log: SearchedLog) -> Iterator[ExitStack]:
+        """Yield a stack for a log's open files, and record an error in reading them."""
         try:
             with ExitStack() as stack:
-                files = _open_files(log, stack)
-                for file in files if backwards else reversed(files):
-                    for block in self._read(file, since, backwards=backwards):
-                        yield [
-                            FoundLine(line.at, task_id, line.stream is Stream.STDERR, line.data)
-                            for line in self._filter.in_block(block, file.layout.decode)
-                            if since <= line.at <= until
-                        ]
+                yield stack
         except OSError as error:
-            self.unreadable[task_id] = error.strerror or str(error)
+            self.unreadable[log.task.id] = error.strerror or str(error)
 
-    def _read(self, file: OpenLogFile, since: float, *, backwards: bool) -> Iterator[bytes]:
-        """Yield the blocks of a file that may have lines from `since` to the search's end."""
+    def _open(self, log: SearchedLog, since: float, stack: ExitStack) -> list[OpenLogFile]:
+        """Open a log's files, oldest first, unless it has no line from `since` to the search's end."""
+        return [] if log.last_at < since or log.first_at > self._until else _open_files(log, stack)[::-1]
+
+    def _blocks_of(self, file: OpenLogFile, since: float) -> list[_Block]:
+        """Return the blocks of a file that may have lines from `since` to the search's end."""
         size, step = file.size, self._block_bytes
         low = file.find(since)[0] if since else 0
         high = size if self._until == math.inf else file.find(math.nextafter(self._until, math.inf))[1]
         # Blocks start at fixed offsets, so that a line is cut in the same way in every pass.
         offsets = range(max(low - MAX_WHOLE_LINE_BYTES, 0) // step * step, high, step)
-        for offset in reversed(offsets) if backwards else offsets:
-            if (end := _line_boundary(file, offset + step, size)) > low:
-                start = _line_boundary(file, offset, size)
-                yield file.read(start, max(end - start, 0))
+        wanted = dropwhile(lambda offset: _line_boundary(file, offset + step, size) <= low, offsets)
+        return [_Block(file, offset, offset + step, size) for offset in wanted]
+
+
+def _to_found_line(line: LogLine, task_id: str) -> FoundLine:
+    return FoundLine(line.at, task_id, line.stream is Stream.STDERR, line.data, isinstance(line, GroupStart))
 
 
 def _open_files(log: SearchedLog, stack: ExitStack) -> list[OpenLogFile]:

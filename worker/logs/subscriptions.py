@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Final
 
 import structlog
 
-from swarmpy.worker.logs.follow import FULL_RANGE, LogRange, read_log
+from swarmpy.model.logs.search import LogContext
+from swarmpy.worker.logs.context import ContextWindow
+from swarmpy.worker.logs.follow import FULL_RANGE, LogRange, read_log, split_batches
 from swarmpy.worker.logs.format import LogLine
-from swarmpy.worker.logs.matching import line_filter
+from swarmpy.worker.logs.matching import line_filter, whole_lines
 from swarmpy.worker.logs.store import LogStore
 
 MAX_SUBSCRIPTIONS: Final = 64
@@ -28,10 +32,20 @@ class Subscription:
     extent: LogRange = FULL_RANGE
     since: Mapping[str, float] = field(default_factory=dict)
     grep: str = ""
+    stderr_only: bool = False
+    context: LogContext | None = None
 
     def range_for(self, task_id: str) -> LogRange:
         since = self.since.get(task_id, 0.0)
         return replace(self.extent, tail=None, since=since) if since else self.extent
+
+    def select(self, lines: tuple[LogLine, ...], window: ContextWindow | None) -> list[LogLine]:
+        """Return the matches among a task's next lines and, with the task's window, their context."""
+        matches = line_filter(self.grep, stderr_only=self.stderr_only).select(lines)
+        if window is None:
+            return matches
+        matching = set(matches)
+        return window.feed((line, line in matching) for line in whole_lines(lines))
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,14 +143,15 @@ class LogSubscriptions:
 
     async def _serve_task(self, subscription: Subscription, task_id: str) -> None:
         if not self._is_live(task_id) and not self._store.locate(task_id).is_dir():
-            await self._send(LogChunk(subscription.id, task_id, problem=f"task {task_id} has no log on this node"))
+            # A resumed subscription includes removed tasks, and nothing is kept of one that wrote no line.
+            if not subscription.since.get(task_id):
+                problem = f"task {task_id} has no log on this node"
+                await self._send(LogChunk(subscription.id, task_id, problem=problem))
             return
-        reading = read_log(self._store, task_id, subscription.range_for(task_id), self._is_live, asyncio.Event())
         try:
-            async with aclosing(reading) as parts:
-                async for lines in parts:
-                    if part := await self._filter(lines, subscription.grep):
-                        await self._send(LogChunk(subscription.id, task_id, part))
+            async with aclosing(self._selected_lines(subscription, task_id)) as parts:
+                async for part in parts:
+                    await self._send(LogChunk(subscription.id, task_id, part))
         except ValueError as error:
             await self._send(LogChunk(subscription.id, task_id, problem=str(error)))
         except OSError as error:
@@ -144,7 +159,28 @@ class LogSubscriptions:
             problem = f"the log of task {task_id} cannot be read: {error.strerror}"
             await self._send(LogChunk(subscription.id, task_id, problem=problem))
 
-    async def _filter(self, lines: tuple[LogLine, ...], grep: str) -> tuple[LogLine, ...]:
-        if not grep:
-            return lines
-        return tuple(await self._store.read_executor.run(lambda: line_filter(grep).select(lines)))
+    async def _selected_lines(self, subscription: Subscription, task_id: str) -> AsyncGenerator[tuple[LogLine, ...]]:
+        extent, window = subscription.range_for(task_id), None
+        if subscription.context is not None:
+            window = ContextWindow(subscription.context)
+            if subscription.context.since < extent.since:
+                until = math.nextafter(extent.since, 0)
+                lookback = LogRange(tail=window.lookback_lines, since=subscription.context.since, until=until)
+                async with aclosing(self._read(subscription, task_id, lookback, window)) as parts:
+                    async for _ in parts:
+                        pass  # the reader has had these lines
+        async with aclosing(self._read(subscription, task_id, extent, window)) as parts:
+            async for part in parts:
+                yield part
+
+    async def _read(
+        self, subscription: Subscription, task_id: str, extent: LogRange, window: ContextWindow | None
+    ) -> AsyncGenerator[tuple[LogLine, ...]]:
+        async with aclosing(read_log(self._store, task_id, extent, self._is_live, asyncio.Event())) as parts:
+            async for lines in parts:
+                if subscription.grep or subscription.stderr_only:
+                    selected = await self._store.read_executor.run(partial(subscription.select, lines, window))
+                    for part in split_batches(selected):
+                        yield part
+                else:
+                    yield lines

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, cast
 
+import msgspec
+
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.model.endpoints import PortHistory
+from swarmpy.model.logs.search import LogContext
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.model.network_keys import KeyRing, NetworkKey
 from swarmpy.model.node import NodeDescription, NodeSecurity, UnservedPort
@@ -16,6 +19,7 @@ from swarmpy.model.states import NodeRole, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.assignments import AssignmentBatch, UnresolvedAssignment
+from swarmpy.worker.logs.context import GroupStart
 from swarmpy.worker.logs.follow import LogRange
 from swarmpy.worker.logs.subscriptions import LogChunk, Subscription
 from swarmpy.worker.session.local_node import DesiredRootCaDigests
@@ -151,12 +155,20 @@ def subscription_from_proto(message: pb.LogSubscription) -> Subscription:
         extent=LogRange(message.follow, tail, message.since, message.until),
         since=dict(zip(message.task_ids, message.task_since, strict=False)),
         grep=message.grep,
+        stderr_only=message.stderr_only,
+        context=msgspec.msgpack.decode(message.context, type=LogContext) if message.context else None,
     )
 
 
 def log_chunk(chunk: LogChunk) -> pb.WorkerMessage:
     lines = [
-        pb.WorkerLogLine(task_id=chunk.task_id, at=line.at, stream=int(line.stream), data=line.data)
+        pb.WorkerLogLine(
+            task_id=chunk.task_id,
+            at=line.at,
+            stream=int(line.stream),
+            data=line.data,
+            starts_group=isinstance(line, GroupStart),
+        )
         for line in chunk.lines
     ]
     return pb.WorkerMessage(

@@ -1048,6 +1048,8 @@ class LogSubscription(_message.Message):
     UNTIL_FIELD_NUMBER: _builtins.int
     TASK_SINCE_FIELD_NUMBER: _builtins.int
     GREP_FIELD_NUMBER: _builtins.int
+    STDERR_ONLY_FIELD_NUMBER: _builtins.int
+    CONTEXT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     cancel: _builtins.bool
     follow: _builtins.bool
@@ -1056,6 +1058,9 @@ class LogSubscription(_message.Message):
     until: _builtins.float
     grep: _builtins.str
     """send only the lines that match this RE2 regular expression"""
+    stderr_only: _builtins.bool
+    context: _builtins.bytes
+    """MessagePack of swarmpy.model.logs.search.LogContext; empty: only the matching lines"""
     @_builtins.property
     def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1072,10 +1077,12 @@ class LogSubscription(_message.Message):
         until: _builtins.float = ...,
         task_since: _abc.Iterable[_builtins.float] | None = ...,
         grep: _builtins.str = ...,
+        stderr_only: _builtins.bool = ...,
+        context: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_tail", b"_tail", "tail", b"tail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tail", b"_tail", "cancel", b"cancel", "follow", b"follow", "grep", b"grep", "id", b"id", "since", b"since", "tail", b"tail", "task_ids", b"task_ids", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tail", b"_tail", "cancel", b"cancel", "context", b"context", "follow", b"follow", "grep", b"grep", "id", b"id", "since", b"since", "stderr_only", b"stderr_only", "tail", b"tail", "task_ids", b"task_ids", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__tail: _TypeAlias = _typing.Literal["tail"]  # noqa: Y015
     _WhichOneofArgType__tail: _TypeAlias = _typing.Literal["_tail", b"_tail"]  # noqa: Y015
@@ -1120,11 +1127,14 @@ class WorkerLogLine(_message.Message):
     AT_FIELD_NUMBER: _builtins.int
     STREAM_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    STARTS_GROUP_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     at: _builtins.float
     stream: _builtins.int
     """1 standard output, 2 standard error"""
     data: _builtins.bytes
+    starts_group: _builtins.bool
+    """with context: the line does not directly follow its task's previous one"""
     def __init__(
         self,
         *,
@@ -1132,10 +1142,11 @@ class WorkerLogLine(_message.Message):
         at: _builtins.float = ...,
         stream: _builtins.int = ...,
         data: _builtins.bytes = ...,
+        starts_group: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "data", b"data", "stream", b"stream", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "data", b"data", "starts_group", b"starts_group", "stream", b"stream", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -51,6 +51,10 @@ class SearchLogsRequest(_message.Message):
     LAST_FIELD_NUMBER: _builtins.int
     FOLLOW_FIELD_NUMBER: _builtins.int
     TASK_SINCE_FIELD_NUMBER: _builtins.int
+    STDERR_ONLY_FIELD_NUMBER: _builtins.int
+    BEFORE_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    CONTEXT_SINCE_FIELD_NUMBER: _builtins.int
     ref: _builtins.str
     """a service or a task, which may have been removed"""
     stack: _builtins.str
@@ -66,6 +70,12 @@ class SearchLogsRequest(_message.Message):
     last: _builtins.int
     """lines of the whole result; unset: all"""
     follow: _builtins.bool
+    stderr_only: _builtins.bool
+    before: _builtins.int
+    """Lines of the same task to send before and after each match of `grep`. `tail` still counts matches."""
+    after: _builtins.int
+    context_since: _builtins.float
+    """the `since` of the first request, which a resumed one has advanced"""
     @_builtins.property
     def task_since(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
         """resume points by task id, which override `since`"""
@@ -82,10 +92,14 @@ class SearchLogsRequest(_message.Message):
         last: _builtins.int | None = ...,
         follow: _builtins.bool = ...,
         task_since: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
+        stderr_only: _builtins.bool = ...,
+        before: _builtins.int = ...,
+        after: _builtins.int = ...,
+        context_since: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "last", b"last", "tail", b"tail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "follow", b"follow", "grep", b"grep", "last", b"last", "ref", b"ref", "since", b"since", "stack", b"stack", "tail", b"tail", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "after", b"after", "before", b"before", "context_since", b"context_since", "follow", b"follow", "grep", b"grep", "last", b"last", "ref", b"ref", "since", b"since", "stack", b"stack", "stderr_only", b"stderr_only", "tail", b"tail", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__last: _TypeAlias = _typing.Literal["last"]  # noqa: Y015
     _WhichOneofArgType__last: _TypeAlias = _typing.Literal["_last", b"_last"]  # noqa: Y015
@@ -106,10 +120,13 @@ class SearchLogsResponse(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     MISSING_FIELD_NUMBER: _builtins.int
     CAUGHT_UP_AT_FIELD_NUMBER: _builtins.int
+    HAS_CONTEXT_FIELD_NUMBER: _builtins.int
     page: _builtins.bytes
     """MessagePack of swarmpy.model.logs.search.LogPage; may be empty"""
     caught_up_at: _builtins.float
     """Set in one response, after the stored lines: the time up to which every node that responded was searched."""
+    has_context: _builtins.bool
+    """set in the first response by a leader that knows `before`, `after` and `stderr_only`"""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -121,10 +138,11 @@ class SearchLogsResponse(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         missing: _abc.Iterable[Global___MissingNode] | None = ...,
         caught_up_at: _builtins.float = ...,
+        has_context: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up_at", b"caught_up_at", "missing", b"missing", "page", b"page", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up_at", b"caught_up_at", "has_context", b"has_context", "missing", b"missing", "page", b"page", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.pattern import parse_pattern
 
 MAX_LAST_LINES: Final = 10_000
+MAX_CONTEXT_LINES: Final = 1_000
 PAGE_BYTES: Final = 128 * 1024
 _LINE_OVERHEAD_BYTES: Final = 48
 _TASK_BYTES: Final = 256
@@ -58,6 +59,18 @@ class LogSelector(Model, frozen=True):
         return len(prefix) >= MIN_ID_PREFIX and (task.id.startswith(prefix) or task.service_id.startswith(prefix))
 
 
+class LogContext(Model, frozen=True):
+    """How many lines of the same task to show before and after each match.
+
+    `since` is where the user's search starts. The `since` of a query is later if it resumes an interrupted search,
+    and the lines in between are then read again, as the context of later ones.
+    """
+
+    before: int = 0
+    after: int = 0
+    since: float = 0.0
+
+
 class LogQuery(Model, frozen=True):
     """A search of one node's logs. Most fields are those of `SearchLogsRequest`.
 
@@ -73,15 +86,21 @@ class LogQuery(Model, frozen=True):
     last: int | None = None
     task_since: dict[str, float] = {}
     ends_now: bool = False
+    stderr_only: bool = False
+    context: LogContext | None = None
 
 
-class FoundLine(msgspec.Struct, array_like=True, gc=False):
-    """A line, or a part of a long one. `data` includes the newline, if there is one."""
+class FoundLine(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
+    """A line, or a part of a long one. `data` includes the newline, if there is one.
+
+    In a search with context, `starts_group` marks a line that does not directly follow its task's previous one.
+    """
 
     at: float
     task_id: str
     stderr: bool
     data: bytes
+    starts_group: bool = False
 
 
 class LogPage(Model, frozen=True):
@@ -92,8 +111,9 @@ class LogPage(Model, frozen=True):
     node_names: dict[str, str] = {}
 
 
-def check_search(grep: str, tail: int | None, last: int | None) -> None:
+def check_search(query: LogQuery) -> None:
     """Raise INVALID_ARGUMENT if a search's pattern or one of its line counts is invalid."""
+    grep, tail, last = query.grep, query.tail, query.last
     try:
         parse_pattern(grep)
     except ValueError as error:
@@ -104,6 +124,11 @@ def check_search(grep: str, tail: int | None, last: int | None) -> None:
         raise invalid(f"cannot show the last {tail} lines of each task: use 0 or more")
     if last is not None and not 0 <= last <= MAX_LAST_LINES:
         raise invalid(f"cannot show the last {last} lines: use 0 to {MAX_LAST_LINES}")
+    for count in (query.context.before, query.context.after) if query.context else ():
+        if not 0 <= count <= MAX_CONTEXT_LINES:
+            raise invalid(f"cannot show {count} lines of context: use 0 to {MAX_CONTEXT_LINES}")
+    if query.context and not grep:
+        raise invalid("context is shown around the matches of a pattern: give one")
 
 
 def paginate(entries: Iterable[tuple[FoundLine, LoggedTask]]) -> Iterator[LogPage]:

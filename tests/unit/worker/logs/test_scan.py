@@ -10,7 +10,8 @@ import re2
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmpy.model.logs.search import LoggedTask, LogQuery, LogSelector
+from swarmpy.model.logs.search import LogContext, LoggedTask, LogQuery, LogSelector
+from swarmpy.worker.logs.context import MAX_HELD_BYTES
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.layouts import JSON, LAYOUTS
 from swarmpy.worker.logs.matching import LineFilter
@@ -84,6 +85,60 @@ def test_result_is_the_sorted_and_filtered_lines(times, since, until, last, grep
         found = search(logs, since=since, until=until, last=last, grep=grep)
     expected = [data for at, _, n, data in everything if since <= at <= (until or 9) and not (grep and n % 2)]
     assert found == expected[-last if last else 0 :]
+
+
+def with_context(lines, matches, before, after):
+    """Return what grep prints if the lines with the indexes `matches` match, with a separator before each group."""
+    shown = {n for match in matches for n in range(max(match - before, 0), min(match + after + 1, len(lines)))}
+    return [part for n in sorted(shown) for part in ((lines[n],) if n - 1 in shown else (b"--", lines[n]))]
+
+
+def search_with_context(logs, before, after, *, first_since=0, **query):
+    query = LogQuery(LogSelector(), grep="^M", context=LogContext(before, after, first_since), **query)
+    lines = LogScanner(ScanJob(query, tuple(logs))).lines()
+    return [part for line in lines for part in ((b"--", line.data) if line.starts_group else (line.data,))]
+
+
+@settings(max_examples=60, deadline=None)
+@given(
+    st.lists(st.integers(1, 9), min_size=120, max_size=120).map(sorted),
+    st.sets(st.integers(0, 119), max_size=5),
+    st.tuples(*[st.sampled_from((0, 1, 3, 40))] * 2),
+    st.integers(0, 4),
+    st.none() | st.integers(1, 3),
+    st.integers(0, 9),
+)
+def test_context_is_that_of_grep_even_if_the_search_is_interrupted(times, matches, counts, since, tail, stop):
+    texts = [b"%s %d %s\n" % (b"M" if n in matches else b"-", n, b"x" * 15_000) for n in range(len(times))]
+    skipped = sum(at < since for at in times)
+    counted = sorted(n - skipped for n in matches if n >= skipped)[-(tail or 0) :]
+    with tempfile.TemporaryDirectory() as root:
+        logs = [write_log(Path(root), "a", list(zip(times, texts, strict=True)))]
+        whole = search_with_context(logs, *counts, first_since=since, since=since, tail=tail)
+        first = search_with_context(logs, *counts, first_since=since, since=since, until=stop + 0.5)
+        rest = search_with_context(logs, *counts, first_since=since, since=max(since, stop + 0.5))
+    assert whole == with_context(texts[skipped:], counted, *counts)
+    assert tail or first + rest == whole
+
+
+def test_context_comes_from_the_task_of_the_match(tmp_path):
+    quiet = write_log(tmp_path, "a", [(1, b"a1\n"), (3, b"M\n"), (5, b"a2\na3\n")])
+    busy = write_log(tmp_path, "b", [(2, b"b1\n"), (4, b"b2\n")])
+    assert search_with_context([quiet, busy], 1, 1) == [b"--", b"a1\n", b"M\n", b"a2\n"]
+
+
+def test_context_before_a_match_is_limited_in_bytes(tmp_path):
+    line = b"x" * 9_999 + b"\n"
+    found = search_with_context([write_log(tmp_path, "a", [(1, line * 200 + b"M\n")])], 200, 0)
+    assert found == [b"--", *[line] * (MAX_HELD_BYTES // len(line)), b"M\n"]
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize(("pattern", "expected"), [("", [b"a\n", b"b\n"]), ("b", [b"b\n"])])
+def test_search_of_standard_error(layout, pattern, expected):
+    block = layout.encode(1.0, Stream.STDOUT, [b"b stderr\n"], {})
+    block += layout.encode(1.0, Stream.STDERR, [b"a\n", b"b\n"], {})
+    assert [line.data for line in LineFilter(pattern, stderr_only=True).in_block(block, layout.decode)] == expected
 
 
 def test_tail_counts_each_task_but_removed_tasks_together(tmp_path):

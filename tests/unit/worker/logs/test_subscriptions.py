@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.model.logs.search import LogContext
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs import subscriptions as module
 from swarmpy.worker.logs.follow import MAX_BATCH_BYTES, LogRange, split_batches
@@ -27,7 +28,8 @@ class SubscriptionsHarness:
     sent: list[LogChunk] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.store = LogStore(self.directory, FakeClock(), InlineExecutor())
+        self.clock = FakeClock()
+        self.store = LogStore(self.directory, self.clock, InlineExecutor())
         self.room = asyncio.Event()
         self.room.set()
         self.subscriptions = LogSubscriptions(self.store, self.live.__contains__, self.send, self.group)
@@ -89,6 +91,30 @@ async def test_following_ends_with_the_task(harness: SubscriptionsHarness) -> No
     await harness.prints("a", "last words")
     await harness.ends("a")
     assert (harness.text(), harness.done()) == ("two\nlast words", True)
+
+
+@pytest.mark.parametrize(
+    ("searched", "expected"), [("M\na\n", "b\nd\nM\n"), ("a\n", "d\nM\n"), ("M\na\nb\n", "d\nM\n")]
+)
+async def test_context_continues_that_of_the_search(
+    harness: SubscriptionsHarness, searched: str, expected: str
+) -> None:
+    await harness.prints("a", searched)
+    since = {"a": harness.clock.now() + 1}
+    harness.subscriptions.start(Subscription("s", ("a",), LogRange(follow=True), since, "M", context=LogContext(1, 2)))
+    await harness.clock.advance(2)
+    for text in ("b\nc\n", "d\n", "M\n"):
+        await harness.prints("a", text)
+    assert harness.text() == expected
+
+
+async def test_new_match_gets_context_from_before_the_subscription(harness: SubscriptionsHarness) -> None:
+    await harness.prints("a", "a\nM\nb\nc\n")
+    since = {"a": harness.clock.now() + 1}
+    harness.subscriptions.start(Subscription("s", ("a",), LogRange(follow=True), since, "M", context=LogContext(3, 1)))
+    await harness.clock.advance(2)
+    await harness.prints("a", "M\n")
+    assert harness.text() == "c\nM\n"
 
 
 async def test_a_task_that_is_not_prepared_yet_is_waited_for(harness: SubscriptionsHarness) -> None:

@@ -1,0 +1,110 @@
+"""Searches that follow logs while tasks and services come and go, and searches of older nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing, asynccontextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.api.v1.control_pb2 import LogsRequest
+from swarmpy.api.v1.logs_pb2 import SearchLogsRequest
+from swarmpy.errors import SwarmError
+from swarmpy.manager.api.log_search import LogsServicer
+from swarmpy.manager.store import watch
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.model.node import Capability
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from tests.support.clock import FakeClock
+from tests.support.dispatcher_harness import random_source, run_dispatcher
+
+SHORT_LIVED = Task(id="t2", service_id="s", spec_version=1, slot=2, node_id="n1", state=TaskState.ASSIGNED)
+
+
+async def keep_logs(harness):
+    node = harness.node()
+    node = replace(node, description=replace(node.description, capabilities=(Capability.KEPT_LOGS,)))
+    await harness.store.update(lambda tx: tx.update(NODES, node).id)
+
+
+@asynccontextmanager
+async def paused_search(harness, worker, **request):
+    """Yield the responses of a search of `web` that its reader has paused after the stored lines."""
+    await keep_logs(harness)
+    servicer = LogsServicer(harness.store, harness.broker, harness.broker.requests, FakeClock(), random_source(3))
+    async with aclosing(servicer.SearchLogs(SearchLogsRequest(ref="web", **request), None)) as responses:
+        await anext(responses)
+        searched = asyncio.ensure_future(anext(responses))
+        asked = await worker.next("log_request")
+        await worker.send(log_reply=pb.LogReply(id=asked.id, tasks=1, searched_at=100, done=True))
+        await searched
+        yield responses
+
+
+async def collect(responses):
+    return [response async for response in responses]
+
+
+async def remove(harness, table, row_id):
+    await harness.store.update(lambda tx: tx.delete(table, row_id))
+
+
+async def test_follow_reads_tasks_that_were_removed_during_the_search_and_ends_with_the_service(tmp_path):
+    async with (
+        run_dispatcher(tmp_path) as harness,
+        harness.worker() as worker,
+        paused_search(harness, worker, follow=True) as responses,
+    ):
+        await harness.store.update(lambda tx: tx.create(TASKS, SHORT_LIVED).id)
+        for table, row_id in ((SERVICES, "s"), (TASKS, "t1"), (TASKS, "t2")):
+            await remove(harness, table, row_id)
+        rest = asyncio.ensure_future(collect(responses))
+        following, cancel, last = [await worker.next("log_subscription") for _ in range(3)]
+        assert (following.task_ids, following.follow, cancel.cancel) == (["t1", "t2"], True, True)
+        assert (last.task_ids, last.follow) == (["t1", "t2"], False)
+        line = pb.WorkerLogLine(task_id="t2", at=101, stream=1, data=b"last words\n")
+        await worker.send(logs=pb.LogChunk(subscription_id=last.id, lines=[line], done=True))
+        *_, page, ending, _ = await rest
+        assert b"last words" in page.page
+        assert ending.warnings == ["web was removed: no more lines will follow"]
+
+
+async def test_reader_that_fell_behind_the_store_is_told_to_search_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch, "MIN_HISTORY_CHANGES", 20)
+    monkeypatch.setattr(watch, "HISTORY_CHANGES_PER_ROW", 0)
+    async with (
+        run_dispatcher(tmp_path) as harness,
+        harness.worker() as worker,
+        paused_search(harness, worker, follow=True) as responses,
+    ):
+        for _ in range(10):
+            await harness.store.update(lambda tx: tx.create(TASKS, SHORT_LIVED).id)
+            await remove(harness, TASKS, "t2")
+        with pytest.raises(SwarmError, match="search again") as raised:
+            await collect(responses)
+        assert raised.value.retryable
+
+
+async def test_node_that_ignores_context_is_named(tmp_path):
+    async with (
+        run_dispatcher(tmp_path) as harness,
+        harness.worker() as worker,
+        paused_search(harness, worker, grep="x", after=1) as responses,
+    ):
+        (warning,) = (warning for response in await collect(responses) for warning in response.warnings)
+        assert warning.startswith("node host runs a release that cannot show the lines around a match")
+
+
+async def test_node_that_returns_is_asked_for_the_tasks_that_were_removed_meanwhile(tmp_path):
+    async with (
+        run_dispatcher(tmp_path) as harness,
+        harness.broker.subscribe(LogsRequest(ref="web", follow=True)) as reader,
+    ):
+        reader.add({"n1": ["t1"]})
+        async with harness.worker() as worker:
+            await keep_logs(harness)
+            reader.resume_reconnected(has_log=lambda task_id: False)
+            assert (await worker.next("log_subscription")).task_ids == ["t1"]
