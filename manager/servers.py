@@ -22,6 +22,7 @@ from swarmpy.api.v1 import (
     dispatcher_pb2_grpc,
     edge_pb2_grpc,
     events_pb2_grpc,
+    host_paths_pb2_grpc,
     logs_pb2_grpc,
     membership_pb2_grpc,
     node_pb2,
@@ -58,6 +59,7 @@ from swarmpy.manager.api.containers import AttachmentsServicer, ContainerAttachm
 from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder, check_storable
+from swarmpy.manager.api.host_paths import HostPathsServicer, find_through_tunnel
 from swarmpy.manager.api.log_search import LogsServicer
 from swarmpy.manager.api.payloads import PayloadsServicer, SecretAndConfigDataProvider
 from swarmpy.manager.api.ping import PingServicer
@@ -260,6 +262,8 @@ class GrpcServers:
         logs_pb2_grpc.add_LogsServicer_to_server(logs, server)
         stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self.stats, self.api_store), server)
         ping_pb2_grpc.add_PingServicer_to_server(PingServicer(self.pinger, self.api_store), server)
+        host_paths = HostPathsServicer(partial(find_through_tunnel, self.settings.state_dir), self.api_store)
+        host_paths_pb2_grpc.add_HostPathsServicer_to_server(host_paths, server)
         sender, last_outcome = HttpWebhookSender(os.environ), self.alert_delivery.last_outcome
         alerts = AlertsServicer(self.api_store, self.clock, self.random_bytes, sender, last_outcome)
         alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)

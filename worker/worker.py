@@ -16,7 +16,14 @@ from typing import TYPE_CHECKING, Final
 import grpc.aio
 import structlog
 
-from swarmpy.api.v1 import backups_pb2_grpc, node_pb2_grpc, ping_pb2_grpc, task_access_pb2_grpc, upgrades_pb2_grpc
+from swarmpy.api.v1 import (
+    backups_pb2_grpc,
+    host_paths_pb2_grpc,
+    node_pb2_grpc,
+    ping_pb2_grpc,
+    task_access_pb2_grpc,
+    upgrades_pb2_grpc,
+)
 from swarmpy.bootstrap.process import raise_open_files_limit
 from swarmpy.clock import Clock
 from swarmpy.daemon import access
@@ -32,6 +39,7 @@ from swarmpy.worker.access.servicer import TaskAccessServicer
 from swarmpy.worker.backup.servicer import NodeBackupsServicer
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.machine.host import NodeEnvironment
+from swarmpy.worker.machine.host_paths import NodePathsServicer
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.local_node import LocalNodeServicer
 from swarmpy.worker.membership.member import ClusterComponents
@@ -205,6 +213,7 @@ class Worker:
         backups = NodeBackupsServicer(self._node_env, self._runtime.api, self._clock)
         backups_pb2_grpc.add_NodeBackupsServicer_to_server(backups, server)
         ping_pb2_grpc.add_NodePingServicer_to_server(NodePingServicer(self._clock), server)
+        host_paths_pb2_grpc.add_NodePathsServicer_to_server(NodePathsServicer(), server)
         node_pb2_grpc.add_MachineServicer_to_server(self._runtime.rebooter, server)
         if read_node_file(self._node_env.state_dir).cluster_reads:
             from swarmpy.worker.session.cluster_reads import ClusterReadProxy

@@ -121,6 +121,11 @@ def check_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> No
         raise _denied(caller, action, needs)
 
 
+def may_bind(view: StoreView, caller: Principal, stack: str, path: str) -> bool:
+    """Return whether the caller may bind-mount a path of the nodes in a stack, at least read-only."""
+    return caller.is_admin or _access(view, caller, stack).exceptions.allow(ExceptionKind.BIND_READ_ONLY, path)
+
+
 def check_creation(view: StoreView, table: Table[Any], spec: Spec) -> None:
     """Raise PERMISSION_DENIED unless the current caller may create a network, secret or config.
 

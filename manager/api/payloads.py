@@ -18,7 +18,7 @@ from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VER
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.config import Config
-from swarmpy.model.payloads import mounted_files
+from swarmpy.model.payloads import mounted_files, unpinned
 from swarmpy.model.secret import Secret
 from swarmpy.model.spec import FileReference, ServiceSpec, TaskSpec
 from swarmpy.security import sealing
@@ -48,9 +48,7 @@ def unpin_payloads(spec: ServiceSpec, object_id: str | None = None) -> ServiceSp
     prefix = "" if object_id is None else f"{object_id}."
 
     def unpin(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
-        return tuple(
-            msgspec.structs.replace(one, payload="") if one.payload.startswith(prefix) else one for one in references
-        )
+        return tuple(unpinned(one) if one.payload.startswith(prefix) else one for one in references)
 
     container = spec.task.container
     changed = msgspec.structs.replace(container, secrets=unpin(container.secrets), configs=unpin(container.configs))

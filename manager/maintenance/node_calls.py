@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
 
 _CLIENT_MODULES: Final = (
+    "swarmpy.api.v1.host_paths_pb2_grpc",
     "swarmpy.api.v1.node_pb2_grpc",
     "swarmpy.api.v1.ping_pb2_grpc",
     "swarmpy.api.v1.transfers_pb2_grpc",

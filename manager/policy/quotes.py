@@ -11,18 +11,21 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.archive.file_tree import TreeEntry, content_bytes, unpack_tree
 from swarmpy.errors import SwarmError
 from swarmpy.legacy_messages import UNHEALTHY_PREFIX
 from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.masking import HIDDEN, ValueMasker
-from swarmpy.model.payloads import split_payload_id
+from swarmpy.model.payloads import archives, split_payload_id
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.security import sealing
 
 _MAX_CACHED_VERSIONS: Final = 8
+_MAX_ARCHIVED_BYTES: Final = 256 * 1024
+"""How much of a service's uploaded files is masked. Splitting a whole source tree would stall the leader."""
 
 
 class QuoteMasker:
@@ -78,11 +81,25 @@ def _read_values(view: StoreView, version_id: str) -> ValueMasker | None:
         return None
     container = version.task.container
     values = [entry.partition("=")[2] for entry in container.env]
-    for reference in container.secrets:
+    for reference in (one for one in container.secrets if not one.archive_part):
         if (data := _read_secret(view, reference.payload)) is None:
             return None
         values.append(data.decode(errors="replace"))
+    capacity_bytes = _MAX_ARCHIVED_BYTES
+    for part, *others in archives(container).values():
+        if (data := _read_secret(view, part.payload)) is None:
+            return None
+        entries = [] if others else _small_archive(data, capacity_bytes)
+        capacity_bytes -= content_bytes(entries)
+        values += (one.data.decode(errors="replace") for one in entries if b"\0" not in one.data)
     return ValueMasker(values)
+
+
+def _small_archive(data: bytes, max_bytes: int) -> list[TreeEntry]:
+    try:
+        return unpack_tree([data], max_bytes)
+    except SwarmError:  # too large, or malformed, in which case no task has the files
+        return []
 
 
 def _read_secret(view: StoreView, payload: str) -> bytes | None:

@@ -36,7 +36,8 @@ def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec) -
     """Yield what restoring a spec changes for clients, and each earlier secret or config that it brings back."""
     yield from describe_undo(present, earlier)
     for noun, reference in file_references(earlier.task.container):
-        if newest_payload(view, reference) not in ("", reference.payload):  # it may be a revoked password
+        is_outdated = newest_payload(view, reference) not in ("", reference.payload)
+        if is_outdated and not reference.archive_part:  # it may be a revoked password
             number = split_payload_id(reference.payload)[1]
             yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
 

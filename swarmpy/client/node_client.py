@@ -117,6 +117,17 @@ class NodeClient:
         response: node_pb2.RebootResponse = await self._call(self._stub(node_pb2, "Machine").Reboot, request)
         return response.refusal
 
+    async def find_paths(self, paths: Sequence[str], *, timeout_s: float | None = None) -> frozenset[str]:
+        """Return the paths that exist on the node.
+
+        This call is for managers, and is not a stable API. Use `HostPaths.locate`.
+        """
+        from swarmpy.api.v1 import host_paths_pb2
+
+        request = host_paths_pb2.FindPathsRequest(paths=paths)
+        response = await self._call(self._stub(host_paths_pb2, "NodePaths").FindPaths, request, timeout_s)
+        return frozenset(response.found)
+
     async def measure_paths(
         self, source: str, targets: Sequence[tuple[str, bool]], *, timeout_s: float | None = None
     ) -> list[PathMeasurement]:

@@ -193,6 +193,7 @@ def _parse_file_reference(row: JsonObject, kind: str) -> FileReference:
         gid=file.get_str("GID") or defaults.gid,
         mode=file.get_int("Mode", defaults.mode),
         payload=f"{row.get_str(f'{kind}ID')}.{version}" if version else "",
+        archive_part=row.get_int("ArchivePart"),
     )
 
 

@@ -178,6 +178,9 @@ SAFE_DEFAULTS: Final = 9
 STACK_DEPLOYS: Final = 9
 """Minimum feature level for the order and the history of a stack's deploys."""
 
+PROJECT_FILES: Final = 9
+"""Minimum feature level for secrets that are mounted as archives, and for looking for paths on the nodes."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -48,6 +48,7 @@ class Capability(enum.StrEnum):
     REBOOT: managers may reboot the node.
     SWARM_IMAGES: fetching images from other nodes. Earlier releases would look for a registry.
     PING: testing the paths to other nodes, and acknowledging their MTU tests.
+    PROJECT_FILES: unpacking archives, which earlier releases would mount as they are, and looking for paths.
     MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
@@ -75,6 +76,7 @@ class Capability(enum.StrEnum):
     SWARM_IMAGES = "swarm-images"
     MESH = "mesh"
     PING = "ping"
+    PROJECT_FILES = "project-files"
 
 
 class Platform(Model, frozen=True):

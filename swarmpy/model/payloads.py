@@ -3,12 +3,17 @@
 import posixpath
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.model.base import Model
 from swarmpy.model.spec import ContainerSpec, FileReference
 
 SECRETS_DIR: Final = "/run/secrets"
 CONFIGS_DIR: Final = "/"
 """The base directories of relative secret and config targets."""
+
+ARCHIVE_LABEL: Final = "swarmpy.files"
+"""The label of a secret that holds a part of an archive. Its value is the source's path from the stack file."""
 
 
 class DataSpec(Model, frozen=True):
@@ -69,6 +74,19 @@ def target_path(reference: FileReference, directory: str) -> str:
     """Return the absolute path of a secret or config in a task. `directory` is `SECRETS_DIR` or `CONFIGS_DIR`."""
     # normpath preserves two leading slashes.
     return "/" + posixpath.normpath(posixpath.join(directory, reference.target or reference.source)).lstrip("/")
+
+
+def unpinned(reference: FileReference) -> FileReference:
+    """Return a reference that resolves to the newest version. A part of an archive keeps its version."""
+    return reference if reference.archive_part else replace(reference, payload="", is_template=False)
+
+
+def archives(container: ContainerSpec) -> dict[str, list[FileReference]]:
+    """Return the parts of each of a task's archives in order, by its absolute path in the task."""
+    found: dict[str, list[FileReference]] = {}
+    for part in sorted((one for one in container.secrets if one.archive_part), key=lambda one: one.archive_part):
+        found.setdefault(target_path(part, SECRETS_DIR), []).append(part)
+    return found
 
 
 def file_references(container: ContainerSpec) -> list[tuple[str, FileReference]]:

@@ -54,6 +54,8 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
     needed += dict.fromkeys(networks[joined.target] for joined in task.networks if joined.target in networks)
     if files or any("subpath" in mount.options for mount in task.container.mounts):
         needed.append(Capability.FILES)
+    if any(one.archive_part for one in files):
+        needed.append(Capability.PROJECT_FILES)
     if needs_newer_release(task.log_driver):
         needed.append(Capability.LOGS)
     if task.container.isolation != DEFAULT_ISOLATION or any(mount.driver_options for mount in task.container.mounts):
@@ -134,6 +136,8 @@ def _display_name(needed: str) -> str:
     """Return the display name of a named capability, such as `runtime nvidia`, or "" for other capabilities."""
     if needed == Capability.SWARM_IMAGES:
         return "release with swarm images (see `swarmpy swarm upgrade`)"
+    if needed == Capability.PROJECT_FILES:
+        return "release that mounts a project's files (see `swarmpy swarm upgrade`)"
     return next((f"{noun} {needed.removeprefix(p)}" for p, noun in _DISPLAY_NAMES.items() if needed.startswith(p)), "")
 
 

@@ -40,6 +40,7 @@ _FEATURE_NAMES: Final = {
     "routes": "services with routes",
     "task.container.configs": "services with secrets or configs",
     "task.container.secrets": "services with secrets or configs",
+    "task.container.secrets.archive_part": "services with uploaded files",
     "task.container.isolation": "services with devices, privileges or security options",
     "task.container.isolation.runtime": "services with a custom runtime",
     "task.container.mounts.driver": "services with these mount options",

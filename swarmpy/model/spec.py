@@ -77,6 +77,10 @@ class FileReference(Model, frozen=True):
     directory (see `swarmpy.model.payloads`). `payload` selects the data version; if it is empty, the managers fill in
     the latest. They also set `is_template` if the data has placeholders. Only the nine permission bits of `mode` are
     used.
+
+    A secret with an `archive_part` is that part, counted from 1, of the archive of a file or directory that `stack
+    deploy` has uploaded. The parts share a `target`, where the node mounts what it unpacks. The owner and mode do not
+    apply, and a new version of the secret is not rolled out, since it fits only the other parts of its own upload.
     """
 
     source: str
@@ -86,6 +90,7 @@ class FileReference(Model, frozen=True):
     mode: int = 0o444
     payload: str = ""
     is_template: bool = False
+    archive_part: int = 0
 
 
 class Ulimit(Model, frozen=True):

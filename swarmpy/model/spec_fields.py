@@ -190,6 +190,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         # The managers set these two, and reject a `payload` that belongs to another object than `source`.
         Field("payload", "", "", "SecretVersion ConfigVersion", FREE, PUBLIC),
         Field("is_template", "", "", "", FREE, PUBLIC),
+        Field("archive_part", "", "", "ArchivePart", FREE, PUBLIC, level=9),  # set by `stack deploy`
     ),
     spec.Ulimit: (
         Field("name", "--ulimit", ".", "Name", CHECKED, PUBLIC),

@@ -190,6 +190,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Stats": {
         "ListServiceStats ListNodeStats ListTaskStats GetStatsHistory": Policy(Runs.LEADER, Role.VIEWER, "view stats"),
     },
+    "HostPaths": {"LocatePaths": Policy(Runs.READ, Role.DEPLOYER, "look for paths on the nodes")},
     "Ping": {"PingNodes": Policy(Runs.READ, Role.OPERATOR, "test the network between nodes")},
     "Logs": {
         "SearchLogs QuoteLogs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),
@@ -239,6 +240,9 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "NodeReleases": {
         "CheckUpload UploadArchive DiscardArchive": _UPGRADE_NODE,
         "StageRelease SwitchRelease PruneReleases": replace(_UPGRADE_NODE, user_port=False),  # the leader calls these
+    },
+    "NodePaths": {  # a manager calls it
+        "FindPaths": replace(_on_node(Role.ADMIN, "look for paths on a node", Audit.CHANGES), user_port=False),
     },
     "NodePing": {  # a manager calls it
         "MeasurePaths": replace(_on_node(Role.ADMIN, "have a node send probes", Audit.CHANGES), user_port=False),

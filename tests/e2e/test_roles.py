@@ -91,6 +91,7 @@ OBJECT_CALLS = {
     "GetService": (VIEWER, by_ref("web")),
     "GetServiceHistory": (VIEWER, by_ref("web")),
     "ExplainService": (VIEWER, by_ref("web")),
+    "LocatePaths": (DEPLOYER, lambda t: {"stack": t.stack, "paths": ["/srv"]}),
     "GetTask": (VIEWER, lambda t: {"ref": t.task_id}),
     "GetNetwork": (VIEWER, by_ref("data")),
     "GetConfig": (VIEWER, by_ref("data")),

@@ -10,10 +10,11 @@ from weakref import WeakValueDictionary
 
 import grpc.aio
 
+from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.api.v1 import payloads_pb2 as pb
 from swarmpy.api.v1 import payloads_pb2_grpc
 from swarmpy.errors import invalid
-from swarmpy.model.payloads import mounted_files
+from swarmpy.model.payloads import archives, mounted_files
 from swarmpy.model.spec import FileReference
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.node import NodeInfoForTasks
@@ -61,15 +62,31 @@ class TaskSecretAndConfigFiles:
             async with lock:
                 if not self._store.contains(reference.payload):
                     self._store.put(reference.payload, await self._fetch(reference.payload))
-                if reference.is_template:
+                if reference.is_template or reference.archive_part:
                     self._store.retain(assignment.id, reference.payload)
                 else:
                     files[target] = self._store.link(assignment.id, target, reference)
         for target, reference in wanted:
-            if reference.is_template:
+            if reference.is_template and not reference.archive_part:
                 data = self._render_template(assignment, reference)
                 files[target] = self._store.write(assignment.id, target, reference, data)
         return files
+
+    async def unpack(self, assignment: Assignment, owner: tuple[int, int]) -> dict[str, Path]:
+        """Unpack a task's archives after `provide`. Return the host path of each, keyed by its path in the task.
+
+        Args:
+            owner: the uid and gid of the task's user.
+
+        Raises:
+            SwarmError: RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if an archive is invalid.
+        """
+        found = archives(assignment.version.task.container)
+        if not found:
+            return {}
+        payloads = {target: [one.payload for one in parts] for target, parts in found.items()}
+        # A cancelled task is released next, which must not race with the thread.
+        return await run_to_completion(asyncio.to_thread(self._store.unpack, assignment.id, payloads, owner))
 
     def _render_template(self, assignment: Assignment, template: FileReference) -> bytes:
         """Render a templated secret or config for a task. Bytes that are not valid UTF-8 pass through unchanged."""

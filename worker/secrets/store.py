@@ -3,6 +3,7 @@
     payloads/data/<payload>/<uid>.<gid>.<mode>     one copy for each owner and mode in use
     payloads/tasks/<task>/<path in the task>       a hard link to that file, in the task's private directory
     payloads/used/<task>/<payload>                 a hard link for a template; the task sees a rendered copy
+    payloads/trees/<task>/<number>                 the task's own copy of an archive's files; its parts are in `used`
 
 A file with a link count of 1 is unused. The file system thus does the reference counting, which survives worker
 restarts.
@@ -14,14 +15,16 @@ import contextlib
 import errno
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 import structlog
 
+from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, unpack_tree
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec import FileReference
+from swarmpy.worker.secrets.trees import write_tree
 from swarmpy.worker.volume.mount_syscalls import mount, split_options, unmount
 
 _SCRATCH_NAME: Final = "new"
@@ -43,6 +46,7 @@ class SecretAndConfigDataStore:
         """
         self._root = root
         self._data, self._tasks, self._used = root / "data", root / "tasks", root / "used"
+        self._trees = root / "trees"
         self._in_memory = in_memory
 
     def contains(self, payload: str) -> bool:
@@ -94,7 +98,7 @@ class SecretAndConfigDataStore:
         return next((self._data / payload).iterdir()).read_bytes()
 
     def retain(self, task_id: str, payload: str) -> None:
-        """Keep the data of a secret or config stored for a task that uses it as a template.
+        """Keep the data of a secret or config stored for a task that uses it as a template or in an archive.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space.
@@ -118,6 +122,31 @@ class SecretAndConfigDataStore:
             _write(location, data)
             _set_ownership(location, reference)
         return location
+
+    def unpack(self, task_id: str, archives: Mapping[str, Sequence[str]], owner: tuple[int, int]) -> dict[str, Path]:
+        """Unpack retained archives for a task, unless that was done, and return where, by target. Slow: use a thread.
+
+        Args:
+            archives: the payloads of each archive's parts, by its path in the task.
+            owner: the uid and gid of the task's user.
+
+        Raises:
+            SwarmError: RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if an archive is invalid.
+        """
+        trees, temporary = self._trees / task_id, self._trees / f".{task_id}"
+        if not trees.exists():
+            with _translate_os_errors(self._root):
+                self._trees.mkdir(mode=0o700, exist_ok=True)
+                shutil.rmtree(temporary, ignore_errors=True)
+                temporary.mkdir()
+                max_bytes, max_entries = MAX_BYTES, MAX_ENTRIES
+                for number, payloads in enumerate(archives.values()):
+                    parts = ((self._used / task_id / payload).read_bytes() for payload in payloads)
+                    entries = unpack_tree(parts, max_bytes, max_entries)
+                    max_bytes, max_entries = max_bytes - content_bytes(entries), max_entries - len(entries)
+                    write_tree(entries, temporary / str(number), owner)
+                temporary.rename(trees)
+        return {target: trees / str(number) for number, target in enumerate(archives)}
 
     def release(self, task_id: str) -> None:
         """Delete a task's files and any payloads that are now unused. Do nothing for an unknown task."""
@@ -154,7 +183,8 @@ class SecretAndConfigDataStore:
         return wanted
 
     def _delete_task_files(self, task_id: str) -> None:
-        shutil.rmtree(self._used / task_id, ignore_errors=True)
+        for optional in (self._used / task_id, self._trees / task_id, self._trees / f".{task_id}"):
+            shutil.rmtree(optional, ignore_errors=True)
         shutil.rmtree(self.directory(task_id))
 
     def _remove_unused(self) -> None:

@@ -872,6 +872,7 @@ class FileReference(_message.Message):
     MODE_FIELD_NUMBER: _builtins.int
     PAYLOAD_FIELD_NUMBER: _builtins.int
     IS_TEMPLATE_FIELD_NUMBER: _builtins.int
+    ARCHIVE_PART_FIELD_NUMBER: _builtins.int
     source: _builtins.str
     target: _builtins.str
     uid: _builtins.str
@@ -880,6 +881,8 @@ class FileReference(_message.Message):
     payload: _builtins.str
     """id of the data version that tasks receive"""
     is_template: _builtins.bool
+    archive_part: _builtins.int
+    """from 1; 0 for a plain file"""
     def __init__(
         self,
         *,
@@ -890,10 +893,11 @@ class FileReference(_message.Message):
         mode: _builtins.int | None = ...,
         payload: _builtins.str = ...,
         is_template: _builtins.bool = ...,
+        archive_part: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_gid", b"_gid", "_mode", b"_mode", "_uid", b"_uid", "gid", b"gid", "mode", b"mode", "uid", b"uid"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_gid", b"_gid", "_mode", b"_mode", "_uid", b"_uid", "gid", b"gid", "is_template", b"is_template", "mode", b"mode", "payload", b"payload", "source", b"source", "target", b"target", "uid", b"uid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_gid", b"_gid", "_mode", b"_mode", "_uid", b"_uid", "archive_part", b"archive_part", "gid", b"gid", "is_template", b"is_template", "mode", b"mode", "payload", b"payload", "source", b"source", "target", b"target", "uid", b"uid"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__gid: _TypeAlias = _typing.Literal["gid"]  # noqa: Y015
     _WhichOneofArgType__gid: _TypeAlias = _typing.Literal["_gid", b"_gid"]  # noqa: Y015

@@ -7,7 +7,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from swarmpy.model.spec import FileReference, ServiceSpec
+from swarmpy.model.payloads import unpinned
+from swarmpy.model.spec import ServiceSpec
 
 S = TypeVar("S", bound=msgspec.Struct)
 
@@ -44,8 +45,6 @@ def is_scaling(before: ServiceSpec, after: ServiceSpec) -> bool:
 def _without_payloads(spec: ServiceSpec) -> ServiceSpec:
     replace, container = msgspec.structs.replace, spec.task.container
 
-    def unpin(references: Iterable[FileReference]) -> tuple[FileReference, ...]:
-        return tuple(replace(reference, payload="", is_template=False) for reference in references)
-
-    container = replace(container, secrets=unpin(container.secrets), configs=unpin(container.configs))
+    secrets, configs = (tuple(map(unpinned, references)) for references in (container.secrets, container.configs))
+    container = replace(container, secrets=secrets, configs=configs)
     return replace(spec, task=replace(spec.task, container=container))

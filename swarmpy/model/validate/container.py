@@ -11,7 +11,7 @@ from swarmpy.errors import Problem
 from swarmpy.linux.signals import parse_signal
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.kernel import ULIMITS
-from swarmpy.model.payloads import mounted_files
+from swarmpy.model.payloads import archives, mounted_files
 from swarmpy.model.spec import ContainerSpec, FileReference, Healthcheck, PortSpec, Ulimit
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate.checks import (
@@ -79,6 +79,8 @@ def check_container(
     if runtime is Runtime.CONTAINER:
         yield from check_isolation(path, container)
         yield from check_privileges(path, container)
+    elif archives(container):
+        yield unsupported_problem(f"{path}.secrets", "uploaded files are")
     yield from check_files(path, container)
     for field, what in () if runtime is Runtime.CONTAINER else _CONTAINERS_ONLY:
         if getattr(container, field) != getattr(_DEFAULT_SPEC, field):
@@ -217,8 +219,12 @@ def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
         for number, reference in enumerate(getattr(container, field)):
             yield from _check_file_reference(f"{path}.{field}[{number}]", reference)
     mounts = {posixpath.normpath(mount.target) for mount in container.mounts}
+    yield from _check_archives(path, container, mounts)
+    mounts.update(archives(container))
     taken: dict[str, str] = {}
     for target, reference in mounted_files(container):
+        if reference.archive_part:
+            continue
         if target in mounts or target in taken:
             other = taken.get(target, "a mount")
             yield Problem(path, f"{reference.source} and {other} cannot both be at {target}: choose another target")
@@ -230,6 +236,16 @@ def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
             yield Problem(path, f"{taken[target]} cannot be at {target}: {above} is a file, {taken[above]}")
         else:
             above = target
+
+
+def _check_archives(path: str, container: ContainerSpec, mounts: set[str]) -> Iterator[Problem]:
+    if any(one.archive_part for one in container.configs):
+        yield Problem(f"{path}.configs", "a config cannot be a part of an archive: use a secret")
+    for target, parts in archives(container).items():
+        if [one.archive_part for one in parts] != list(range(1, len(parts) + 1)):
+            yield Problem(path, f"the uploaded files at {target} are incomplete: deploy the stack again")
+        if target in mounts or target == "/":
+            yield Problem(path, f"uploaded files and a mount cannot both be at {target}: choose another target")
 
 
 def _check_file_reference(path: str, reference: FileReference) -> Iterator[Problem]:

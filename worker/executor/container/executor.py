@@ -142,6 +142,8 @@ class ContainerExecutor:
         ports = self._allocate_ports(assignment, existing_ports)
         try:
             attached = await self._preparer.attach(assignment, files, ports)
+            _, _, host_files = attached
+            mounts += await self._preparer.provide_archives(assignment, user, (*mounts, *host_files))
             shared_namespaces = await self._preparer.shared_namespace_paths(assignment)
             spec = self._preparer.build_oci_spec(assignment, image, user, attached, mounts, devices, shared_namespaces)
             files.save_spec(spec)

@@ -26,6 +26,7 @@ from swarmpy.worker.executor.container.chroot import sync_directory_modes
 from swarmpy.worker.executor.container.features import find_devices, init_binary_path
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.links import link_env, link_host_entries
+from swarmpy.worker.executor.container.mount_points import create_mount_points
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ImageProvider, TaskNetworking
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
@@ -147,6 +148,21 @@ class ContainerPreparer:
         """Write the task's secrets and configs on this node, and return their bind mounts."""
         given = await self._files.provide(assignment)
         return tuple(BindMountSpec(str(source), target, read_only=True) for target, source in given.items())
+
+    async def provide_archives(
+        self, assignment: Assignment, user: User, mounts: Sequence[BindMountSpec | TmpfsMountSpec]
+    ) -> tuple[BindMountSpec, ...]:
+        """Unpack the task's uploaded files, with mount points for the `mounts` below them, and return their mounts.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if a mount point cannot be created.
+        """
+        trees = await self._files.unpack(assignment, (user.uid, user.gid))
+        own = tuple(BindMountSpec(str(source), target, read_only=True) for target, source in trees.items())
+        if own:
+            builtin = _init_mounts(assignment.version.task.container.init, self._features)
+            await create_mount_points(own, (*own, *mounts, *builtin))
+        return own
 
     async def sync_tmpfs_modes(
         self, root: Sequence[Mount], mounts: tuple[BindMountSpec | TmpfsMountSpec, ...]

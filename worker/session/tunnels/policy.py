@@ -117,6 +117,7 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "NodeImageCopies/HoldImage": None,
     "NodeImageCopies/ReadCopy": None,
     "NodeImageCopies/RestoreBlob": None,
+    "NodePaths/FindPaths": None,
     "NodePing/MeasurePaths": None,
     "NodeReleases/CheckUpload": None,
     "NodeReleases/UploadArchive": None,

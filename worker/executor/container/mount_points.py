@@ -1,0 +1,31 @@
+"""The mount points that a container needs inside its uploaded directories, as for a volume at `/app/node_modules`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.errors import precondition
+from swarmpy.worker.executor.container.mount_setup import SOURCE_TIMEOUT_S
+from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
+from swarmpy.worker.secrets.trees import create_mount_point
+
+
+async def create_mount_points(trees: Sequence[BindMountSpec], mounts: Sequence[BindMountSpec | TmpfsMountSpec]) -> None:
+    """Create a mount point for each of a container's mounts that lies below one of its unpacked `trees`.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION.
+    """
+    for tree in trees:
+        for mount in (one for one in mounts if one.target.startswith(f"{tree.target}/")):
+            relative = mount.target.removeprefix(f"{tree.target}/")
+            try:
+                is_directory = isinstance(mount, TmpfsMountSpec) or await run_in_dedicated_thread(
+                    Path(mount.source).is_dir, SOURCE_TIMEOUT_S
+                )
+                create_mount_point(Path(tree.source), relative, is_directory=is_directory)
+            except OSError as error:
+                cause = (error.strerror or "its source does not respond").lower()
+                raise precondition(f"cannot mount {mount.target} in the files at {tree.target}: {cause}") from error
