@@ -312,7 +312,9 @@ class Client:
         from swarmpy.client.waiting import converge
 
         policy = service.spec.rollback if rollback else service.spec.update
-        return await converge(self, service, monitor_s=policy.monitor_s, show=show, rollback=rollback)
+        return await converge(
+            self, service, monitor_s=policy.monitor_s, show=show, rollback=rollback, now=self._call.clock.now()
+        )
 
     @cached_property
     def services(self) -> Services:

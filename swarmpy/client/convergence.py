@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
 from swarmpy.client.completion import run_progress, run_to_wait_for
+from swarmpy.client.early_exits import EarlyExits, exit_reason
 from swarmpy.client.progress import OUTDATED, Progress, SlotProgress, state_word, trouble
 from swarmpy.client.release_reports import awaits_verdict, hook_output, release_lines, rollback_message
 from swarmpy.client.results import Change
+from swarmpy.client.rollout import Rollout, is_stopping
 from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
@@ -47,10 +50,12 @@ class Convergence:
     Args:
         service: as returned by the mutation. Its update status at that time predates the mutation.
         rollback: whether the mutation is itself a rollback, which then does not count as a failure.
+        now: the Unix time, to recognize a crash loop that began before this wait.
     """
 
-    def __init__(self, service: Service, *, rollback: bool = False) -> None:
+    def __init__(self, service: Service, *, rollback: bool = False, now: float = math.inf) -> None:
         self._service = service
+        self._exits = EarlyExits(now)
         self._previous_status: UpdateStatus = service.update_status
         # A rollback already in progress was not caused by this mutation.
         self._rollback = rollback or service.update_status.state in _ROLLED_BACK
@@ -64,11 +69,17 @@ class Convergence:
         self._nodes: dict[str, Node] = {}
         self._templates: dict[int, ServiceVersion] = {}
 
+    @property
+    def service(self) -> Service:
+        """The service as it was last seen."""
+        return self._service
+
     def reset(self, service: Service, tasks: Iterable[Task], nodes: Iterable[Node] = ()) -> None:
         """Replace the tracked state. For `nodes`, see `needs_nodes`."""
         self._nodes = {node.id: node for node in nodes}
         self._service = service
         self._tasks = {task.id: task for task in tasks if task.service_id == service.id}
+        self._exits.add_snapshot(service, filter(self._is_submitted, self._tasks.values()))
 
     def unknown_versions(self) -> dict[int, Task]:
         """Return one live task of each older service version whose task template has not been passed to `learn` yet."""
@@ -105,6 +116,55 @@ class Convergence:
             self._tasks.pop(task.id, None)
         elif known is None or task.version >= known.version:
             self._tasks[task.id] = task
+            if self._is_submitted(task):
+                self._exits.add(self._service, task)
+
+    def _is_submitted(self, task: Task) -> bool:
+        """Return whether a task runs what this mutation asked for."""
+        if self._service.spec.mode.kind.is_job:
+            return task.iteration == self._run
+        is_latest = self._service.spec_version == self._spec_version
+        return task.spec_version == self._spec_version or (is_latest and self._is_current(task))
+
+    @property
+    def is_rolled_back(self) -> bool:
+        """Whether a rollback has started that this mutation did not ask for."""
+        return self._status.state in _ROLLED_BACK and not self._rollback and not self._removed
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether another command has removed the service or replaced the version that this mutation rolls out."""
+        return self._removed or (self._is_superseded() and not self.is_rolled_back)
+
+    def follow_rollback(self) -> None:
+        """From now on, report the progress of the rollback that has ended this mutation's update."""
+        self._rollback, self._rolled_out = True, None
+
+    @property
+    def min_uptime_s(self) -> float:
+        """How long the tasks must stay up to show that they are not in a crash loop; 0 if none has crashed."""
+        return self._exits.min_uptime_s if self._service.spec_version == self._spec_version else 0.0
+
+    def record_exits(self, tasks: Iterable[Task]) -> bool:
+        """Record the exits in a later list of tasks, which may include other services', and return if there are any."""
+        before = self._exits.count
+        own = (task for task in tasks if task.service_id == self._service.id)
+        self._exits.add_snapshot(self._service, filter(self._is_submitted, own))
+        return self._exits.count > before
+
+    def rollout(self) -> Rollout:
+        """Return the state behind `progress`, for messages about it."""
+        tasks = sorted(self._tasks.values(), key=_recency_key)
+        return Rollout(
+            service=self._service,
+            progress=self.progress(),
+            version=self._spec_version,
+            new_tasks=tuple(task for task in tasks if self._is_submitted(task)),
+            old_tasks=tuple(task for task in tasks if not self._is_submitted(task)),
+            outages={task.id: outage for task in tasks if (outage := self._outage(task))},
+            exit_count=self._exits.count,
+            last_exits=self._exits.latest,
+        )
 
     def progress(self) -> Progress:
         """Return the service's progress. For a job, it is that of the run that this mutation started."""
@@ -119,7 +179,9 @@ class Convergence:
         done = sum(slot.done for slot in shown)
         # Canaries may be ready in every slot, and a release may be rolled back until its last stage has ended.
         is_releasing = release_stage(self._service) is not ReleaseStage.NONE or awaits_hook(self._service)
-        converged = done == wanted == len(shown) and not is_releasing
+        stopping = self._stopping_tasks({slot.place for slot in shown})
+        converged = done == wanted == len(shown) and not is_releasing and not stopping
+        note = self._service.allocation_problem or describe_wait(self._service)
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         completed = all(slot.state is TaskState.COMPLETE for slot in shown)
         return Progress(
@@ -129,14 +191,25 @@ class Convergence:
             done=done,
             slots=tuple(shown),
             converged=converged,
-            verified=converged and (completed or self._status.state in _FINISHED),
+            verified=converged and (completed or (self._status.state in _FINISHED and not self.min_uptime_s)),
             failure=self._failure_message() or (self._given_up_message(shown) if at_rest else ""),
-            note=self._service.allocation_problem or describe_wait(self._service),
-            held_up=self._service.allocation_problem or describe_wait(self._service) or trouble(shown),
+            note=note,
+            held_up=note
+            or trouble(shown)
+            or (f"task {stopping[0].place} has not stopped" if stopping and done == wanted else ""),
             release=release_lines(self._service),
             awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
             awaits_hook=awaits_hook(self._service),
+            stopping=len(stopping),
         )
+
+    def _stopping_tasks(self, in_use: Collection[SlotId]) -> list[Task]:
+        """Return the tasks that still run outside the slots in use, except on nodes that are down and cannot report."""
+        return [
+            task
+            for task in self._tasks.values()
+            if is_stopping(task) and task.place not in in_use and not self._outage(task)
+        ]
 
     @property
     def is_rolling_out(self) -> bool:
@@ -211,6 +284,8 @@ class Convergence:
             reason, awaits_update = OUTDATED, True
         elif not reason and failed is not None and failed.spec_version == newest.spec_version:
             reason, retrying = failed.error, True
+        elif not reason and (ended := self._exits.latest_of(place)) is not None and self._is_current(ended):
+            reason, retrying = exit_reason(ended), True
         return SlotProgress(
             slot=place.slot,
             state=newest.state,
@@ -220,6 +295,7 @@ class Convergence:
             retrying=retrying,
             node_id=newest.node_id or place.node_id,
             awaits_update=awaits_update,
+            awaits_listener=not done and newest.state is TaskState.RUNNING and bool(newest.closed_ports),
         )
 
     def _outage(self, task: Task) -> str:
@@ -280,10 +356,11 @@ def goes_by_nodes(service: Service) -> bool:
     return service.spec.mode.kind.is_global
 
 
-def needs_nodes(service: Service) -> bool:
-    """Return whether the service's progress depends on nodes: it is global, or its tasks may be tied to theirs."""
+def needs_nodes(service: Service, tasks: Iterable[Task]) -> bool:
+    """Return whether the service's progress depends on nodes: it is global, tied to its nodes, or scaling down."""
     task = service.spec.task
-    return goes_by_nodes(service) or bool(task.placement.constraints or task.container.mounts)
+    is_shrinking = len({one.slot for one in tasks if one.occupies_node}) > service.desired_replicas
+    return goes_by_nodes(service) or bool(task.placement.constraints or task.container.mounts) or is_shrinking
 
 
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:

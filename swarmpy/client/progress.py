@@ -21,7 +21,8 @@ class SlotProgress(Model, frozen=True):
 
     `done` means that the task is ready, or has completed and will not run again. `given_up` means that the restart
     policy will start no further task. `retrying` means that `reason` belongs to the previous attempt, not to the newest
-    task. `awaits_update` means that the task is outdated and has no problem of its own.
+    task. `awaits_update` means that the task is outdated and has no problem of its own. `awaits_listener` means that it
+    has started and has not opened its ports yet.
     """
 
     slot: int
@@ -32,6 +33,7 @@ class SlotProgress(Model, frozen=True):
     node_id: str = ""
     given_up: bool = False
     awaits_update: bool = False
+    awaits_listener: bool = False
 
     def __post_init__(self) -> None:
         """Also accept the positional arguments of release 0.2.0, which had `given_up` before `reason`."""
@@ -57,7 +59,7 @@ class Progress(Model, frozen=True):
 
     `release` has lines on the stage of a release and on its analysis. `awaits` is set once nothing more will happen
     until the user promotes the canaries or resumes the update. `awaits_hook` is set until the before-update command has
-    succeeded.
+    succeeded. `stopping` counts the tasks of removed replicas that are still running.
     """
 
     service_id: str
@@ -74,6 +76,7 @@ class Progress(Model, frozen=True):
     release: tuple[str, ...] = ()
     awaits: ReleaseAction = ReleaseAction.NONE
     awaits_hook: bool = False
+    stopping: int = 0
 
 
 def state_word(slot: SlotProgress) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import aclosing, asynccontextmanager
 from typing import Final, Protocol
@@ -57,9 +58,25 @@ async def converge(
     show: Callable[[Progress], None],
     rollback: bool = False,
     patience_s: float = PROGRESS_TIMEOUT_S,
+    now: float = math.inf,
+) -> Progress:
+    """Wait for the service that a mutation has returned. See `Convergence` and `follow` for the arguments."""
+    state = Convergence(service, rollback=rollback, now=now)
+    return await follow(client, state, monitor_s=monitor_s, show=show, patience_s=patience_s)
+
+
+async def follow(
+    client: Watches,
+    state: Convergence,
+    *,
+    monitor_s: float,
+    show: Callable[[Progress], None],
+    patience_s: float = PROGRESS_TIMEOUT_S,
     until: Callable[[Progress], bool] = lambda progress: False,
 ) -> Progress:
-    """Wait until the service has matched its spec for `monitor_s` seconds in a row, or its update is complete.
+    """Keep `state` current until its service has matched its spec for `monitor_s` in a row, or the update is complete.
+
+    After a crash, the tasks must also outlast `state.min_uptime_s`.
 
     After a nonzero `monitor_s`, the managers get `COMPLETION_TIMEOUT_S` to end the update. Otherwise the caller's next
     read could still find it in progress, and its next update would be recorded as interrupting this one.
@@ -67,9 +84,7 @@ async def converge(
     The wait also ends if the update needs the user to promote or resume it: see `awaits` in the returned progress.
 
     Args:
-        service: as returned by the mutation.
         show: a callback for each change in progress.
-        rollback: whether the mutation is a rollback.
         patience_s: how long all unfinished tasks may keep failing or waiting, beyond the service's own deadline.
         until: ends the wait early, at the first progress without a failure for which it returns True.
 
@@ -77,13 +92,16 @@ async def converge(
         SwarmError: FAILED_PRECONDITION if the update paused, was rolled back or was superseded, or the service was
             removed or will start no more tasks; DEADLINE_EXCEEDED if it makes no progress.
     """
-    state = Convergence(service, rollback=rollback)
-    deadline = _ProgressDeadline(patience_s + service.spec.release.deadline_s)
+    service = state.service
+    # The managers' deadline for an update must pass first, because it may start a rollback.
+    margin_s = COMPLETION_TIMEOUT_S if state.is_rolling_out else 0.0
+    limit_s = patience_s + service.spec.release.deadline_s + margin_s
+    deadline = _ProgressDeadline(limit_s, service.spec.task.container.stop_grace_period_s)
     while True:
         tasks, revision = await client.tasks.snapshot(TaskFilter(service_ids=(service.id,)))
         kinds = [ObjectKind.SERVICE, ObjectKind.TASK]
         nodes: list[Node] = []
-        if needs_nodes(service):
+        if needs_nodes(service, tasks):
             kinds.append(ObjectKind.NODE)
             nodes = await client.nodes.list()
         state.reset((await client.services.get(service.id)).service, tasks, nodes)
@@ -103,8 +121,8 @@ async def converge(
 class _ProgressDeadline:
     """The deadline for a service that keeps failing or waiting, across task restarts. Times are monotonic seconds."""
 
-    def __init__(self, limit_s: float) -> None:
-        self._limit_s = limit_s
+    def __init__(self, limit_s: float, stop_grace_period_s: float) -> None:
+        self._limit_s, self._stop_grace_period_s = limit_s, stop_grace_period_s
         self._converged_at_s: float | None = None
         self.expires_at_s: float | None = None
 
@@ -123,7 +141,8 @@ class _ProgressDeadline:
         if not progress.held_up:
             self.expires_at_s = None
             return
-        self.expires_at_s = self.expires_at_s or now_s + self._limit_s
+        grace_s = self._stop_grace_period_s if progress.stopping else 0.0
+        self.expires_at_s = self.expires_at_s or now_s + self._limit_s + grace_s
         if now_s >= self.expires_at_s:
             raise SwarmError(
                 Code.DEADLINE_EXCEEDED,
@@ -156,7 +175,7 @@ async def _wait_until_stable(
             return progress
         deadline.update(progress, loop.time())
         if progress.converged:
-            stable_at_s = stable_at_s or loop.time() + monitor_s
+            stable_at_s = stable_at_s or loop.time() + max(monitor_s, state.min_uptime_s)
             ends_at_s: float | None = stable_at_s + (COMPLETION_TIMEOUT_S if monitor_s and state.is_rolling_out else 0)
         else:
             stable_at_s, ends_at_s = None, deadline.expires_at_s

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from swarmpy.client import Client
-from swarmpy.client.convergence import Convergence, Progress, state_word
+from swarmpy.client.convergence import Convergence, Progress, needs_nodes, state_word
 from swarmpy.client.results import Change
 from swarmpy.client.waiting import converge, tasks_gone
 from swarmpy.errors import SwarmError
@@ -74,11 +74,49 @@ def test_a_task_that_is_kept_on_a_down_node_is_not_done() -> None:
     assert (state.progress().converged, state.progress().slots[0].reason) == (False, "node db is down")
 
 
-def test_extra_slot_blocks_convergence_until_it_is_stopping() -> None:
+def test_extra_slot_blocks_convergence_until_it_has_stopped() -> None:
     tasks = [make_task(1), make_task(2), make_task(3)]
     assert not progress_of(make_service(), *tasks).converged
     leaving = make_task(3, desired_state=TaskState.REMOVE)
-    assert progress_of(make_service(), make_task(1), make_task(2), leaving).converged
+    progress = progress_of(make_service(), make_task(1), make_task(2), leaving)
+    assert (progress.converged, progress.stopping, progress.held_up) == (False, 1, "task 3 has not stopped")
+    stopped = msgspec.structs.replace(leaving, state=TaskState.SHUTDOWN)
+    assert progress_of(make_service(), make_task(1), make_task(2), stopped).converged
+
+
+def test_scaling_to_zero_waits_for_the_last_task_unless_its_node_is_down() -> None:
+    service, leaving = make_service(0), make_task(1, desired_state=TaskState.REMOVE, node_id="n")
+    assert needs_nodes(service, [leaving])
+    state = Convergence(service)
+    for node_state, is_done in ((NodeState.READY, False), (NodeState.DOWN, True)):
+        state.reset(service, [leaving], [Node(id="n", spec=NodeSpec(), state=node_state)])
+        assert (state.progress().converged, state.progress().verified) == (is_done, is_done)
+
+
+@pytest.mark.parametrize(
+    ("state", "lifetime_s", "ago_s", "min_uptime_s"),
+    [
+        (TaskState.FAILED, 0, 1, 5.0),
+        (TaskState.FAILED, 8, 1, 17.0),
+        (TaskState.FAILED, 8, 3600, 0.0),
+        (TaskState.FAILED, 3600, 1, 0.0),
+        (TaskState.COMPLETE, 8, 1, 0.0),
+    ],
+)
+def test_a_task_must_outlast_a_predecessor_that_just_crashed_early(state, lifetime_s, ago_s, min_uptime_s) -> None:
+    service = make_service(1)
+    crashed = ended(1, state, id="t0", created_at=NOW - ago_s - lifetime_s, status_at=NOW - ago_s)
+    convergence = Convergence(service, now=NOW)
+    convergence.reset(service, [crashed, make_task(1, created_at=NOW)])
+    completed = UpdateStatus(UpdateState.COMPLETED, started_at=NOW)
+    convergence.apply([Change(object=msgspec.structs.replace(service, update_status=completed))])
+    assert (convergence.min_uptime_s, convergence.progress().verified) == (min_uptime_s, not min_uptime_s)
+
+
+def test_a_command_that_keeps_exiting_with_0_holds_the_service_up() -> None:
+    state = Convergence(make_service(1), now=NOW)
+    state.reset(make_service(1), [ended(1, id="t0", status_at=NOW), make_task(1, TaskState.READY, created_at=NOW)])
+    assert state.progress().held_up.startswith("task 1: exited with code 0")
 
 
 def test_global_service_converges_with_a_task_on_each_eligible_node() -> None:
