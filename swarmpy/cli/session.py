@@ -123,6 +123,12 @@ class Session:
         other.prompts = prompts and self.prompts
         return other
 
+    def with_streams(self, out: TextIO, err: TextIO) -> Self:
+        """Return a copy of this session that writes whole lines to other streams, and redraws nothing."""
+        other = copy.copy(self)
+        other.out, other.err, other.terminal = out, err, False
+        return other
+
     def remote_context(self) -> RemoteContext | UserPortContext | None:
         """Return the selected context, or None if commands go to the node on this machine."""
         from swarmpy.client.contexts import ContextStore

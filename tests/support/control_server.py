@@ -14,7 +14,7 @@ from typing import Any, Self
 import grpc
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.api.v1 import images_pb2, node_pb2, types_pb2
+from swarmpy.api.v1 import images_pb2, logs_pb2, node_pb2, types_pb2
 from swarmpy.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarmpy.api.v1.images_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 from swarmpy.api.v1.node_pb2_grpc import LocalNodeServicer, add_LocalNodeServicer_to_server
@@ -36,6 +36,17 @@ _NO_VOLUMES = grpc.method_handlers_generic_handler(
 )
 
 
+def _quotes(cluster: FakeCluster) -> grpc.GenericRpcHandler:
+    def quote(data: bytes, context: Any) -> bytes:
+        task_id = logs_pb2.QuoteLogsRequest.FromString(data).ref
+        lines = [line.data.decode() for line in cluster.output if line.task_id == task_id]
+        return logs_pb2.QuoteLogsResponse(lines=lines).SerializeToString()
+
+    return grpc.method_handlers_generic_handler(
+        "swarmpy.api.v1.Logs", {"QuoteLogs": grpc.unary_unary_rpc_method_handler(quote)}
+    )
+
+
 class FakeServer:
     """A context manager that runs the server. With `control=False` it simulates a node that is not a manager."""
 
@@ -52,6 +63,7 @@ class FakeServer:
         self._server.add_insecure_port(f"unix:{run / 'node.sock'}")
         if control:
             add_ControlServicer_to_server(_Control(cluster), self._server)
+            self._server.add_generic_rpc_handlers((_quotes(cluster),))
             self._server.add_insecure_port(f"unix:{run / 'control.sock'}")
 
     def __enter__(self) -> Self:

@@ -8,7 +8,7 @@ import shutil
 import signal
 import tempfile
 import threading
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -36,6 +36,7 @@ from swarmpy.units import human_bytes
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
+    from swarmpy.client.swarm_images import UploadResult
     from swarmpy.shipping.builders import Builder, StoredImage
 
 BUILDER_ENV_VAR: Final = "SWARMPY_BUILDER"
@@ -180,21 +181,38 @@ async def upload(
         stage = "done" if done_bytes == blob.size_bytes else "fetching"
         printer(PullStep(digest=blob.digest, stage=stage, done_bytes=done_bytes, total_bytes=blob.size_bytes))
 
-    layers = image.layers.values()
+    result = await send(session, client, stack, name, image, documents, None if quiet else show)
+    if not quiet:
+        session.echo(uploaded_line(name, result))
+        session.out.flush()
+    return result.status.image
+
+
+async def send(
+    session: Session,
+    client: Client,
+    stack: str,
+    name: str,
+    image: PackedImage,
+    documents: ImageDocuments,
+    on_progress: Callable[[ImageBlob, int], None] | None,
+) -> UploadResult:
+    """Upload an image and print the warnings. `on_progress` gets a layer and how many of its bytes have been sent."""
     result = await client.swarm_images.upload(
-        *(stack, name, documents.documents, {layer.blob.digest: layer.path for layer in layers}),
+        *(stack, name, documents.documents, {layer.blob.digest: layer.path for layer in image.layers.values()}),
         fingerprint=documents.fingerprint,
         content_digests=documents.content_digests,
-        on_progress=None if quiet else show,
+        on_progress=on_progress,
     )
     for warning in result.warnings:
         session.warn(f"Warning: {warning}")
-    if not quiet:
-        total, holders = len(result.status.image.layers), ", ".join(result.status.holders)
-        sent = f"{result.sent_layers} of {total} layer{'' if total == 1 else 's'}, {human_bytes(result.sent_bytes)}"
-        session.echo(f"Uploaded {name}: {sent}; held by {holders}")
-        session.out.flush()
-    return result.status.image
+    return result
+
+
+def uploaded_line(name: str, result: UploadResult) -> str:
+    total, holders = len(result.status.image.layers), ", ".join(result.status.holders)
+    sent = f"{result.sent_layers} of {total} layer{'' if total == 1 else 's'}, {human_bytes(result.sent_bytes)}"
+    return f"Uploaded {name}: {sent}; held by {holders}"
 
 
 def push_to_swarm(session: Session, source: str, stack: str, choice: str | None, *, quiet: bool) -> None:

@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from swarmpy.cli.output.port_errors import port_errors_by_node
-from swarmpy.cli.output.progress import create_progress_display
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.states import enum_name
+from swarmpy.model.states import TaskState, enum_name
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
@@ -72,15 +71,23 @@ async def wait_for_convergence(
     session: Session, client: Client, service: Service, *, quiet: bool = False, rollback: bool = False
 ) -> None:
     """Show the service's progress until it has converged."""
+    from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.cli.output.progress import TaskDisplay, converged_line
+    from swarmpy.cli.rollout.watcher import RolloutWatcher
     from swarmpy.client.completion import run_to_wait_for
-    from swarmpy.client.waiting import converge
 
     if service.timetable.next_at and not run_to_wait_for(service):
         session.echo(f"next run at {format_timestamp(service.timetable.next_at)}")
         return
-    monitor_s = (service.spec.rollback if rollback else service.spec.update).monitor_s
-    with create_progress_display(session, quiet=quiet, monitor_s=monitor_s) as progress_display:
-        progress = await converge(client, service, monitor_s=monitor_s, show=progress_display.show, rollback=rollback)
+    monitor_s = (service.rollback_policy if rollback else service.update_policy).monitor_s
+    with StatusBoard(session, quiet=quiet) as board:
+        board.set(service.name, service.name, "submitted")
+        show = TaskDisplay(board, monitor_s).show
+        progress = await RolloutWatcher(
+            board, client, service, monitor_s=monitor_s, show=show, rollback=rollback
+        ).wait()
+    if progress.converged and not quiet:
+        session.echo(converged_line(progress))
     print_next_step(session, progress)
     await print_warnings(session, client, [service])
 
@@ -104,9 +111,9 @@ def print_next_step(session: Session, progress: Progress) -> None:
 
 
 async def print_warnings(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Print port and volume warnings for services that have converged."""
+    """Print warnings about the ports and tasks of services that have converged."""
     await _warn_about_ports(session, client, services)
-    await _warn_about_volumes(session, client, services)
+    await _warn_about_tasks(session, client, services)
 
 
 async def _warn_about_ports(session: Session, client: Client, services: Sequence[Service]) -> None:
@@ -120,13 +127,25 @@ async def _warn_about_ports(session: Session, client: Client, services: Sequence
             session.warn(f"Warning: {current.name}: {problem}")
 
 
-async def _warn_about_volumes(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Warn about each task that runs on a different node than its slot's volume data."""
+async def _warn_about_tasks(session: Session, client: Client, services: Sequence[Service]) -> None:
+    """Warn about tasks that are away from their volume's data, have closed ports, or have not been seen to stop."""
     from swarmpy.client import TaskFilter
-    from swarmpy.model.mounts import local_mounts
+    from swarmpy.client.rollout import is_stopping
 
-    names = {service.id: service.name for service in services if local_mounts(service.spec.task)}
-    tasks = await client.tasks.list(TaskFilter(service_ids=tuple(names))) if names else []
-    for task in sorted(tasks, key=lambda task: (names[task.service_id], task.slot)):
+    by_id = {service.id: service for service in services}
+    tasks = await client.tasks.list(TaskFilter(service_ids=tuple(by_id))) if by_id else []
+    tasks.sort(key=lambda task: (by_id[task.service_id].name, task.slot))
+    in_use = {task.place_key for task in tasks if task.is_wanted}
+    warnings = []
+    for task in tasks:
+        name = by_id[task.service_id].name
         if task.is_wanted and task.volume_warning:
-            session.warn(f"Warning: {names[task.service_id]}.{task.slot}: {task.volume_warning}")
+            warnings.append(f"Warning: {name}.{task.slot}: {task.volume_warning}")
+        if task.port_warning and not task.serves_no_port:
+            warnings.append(f"Warning: {name}: {task.port_warning.removeprefix('warning: ')}")
+        if is_stopping(task) and task.desired_state is TaskState.REMOVE and task.place_key not in in_use:
+            warnings.append(
+                f"Warning: {name}.{task.place} may still be running: its node has not reported that it stopped"
+            )
+    for warning in dict.fromkeys(warnings):
+        session.warn(warning)

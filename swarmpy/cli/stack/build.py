@@ -7,23 +7,26 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.image.swarm_upload import (
-    SLOW_EXPORT_S,
     check_may_upload,
     choose_builder,
     documents_of,
     pack,
+    send,
     temporary_directory,
+    uploaded_line,
 )
-from swarmpy.cli.image.swarm_upload import upload as upload_image
+from swarmpy.cli.rollout.status import format_seconds
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.swarm_image import image_name, repository
+from swarmpy.model.swarm_image import ImageBlob, image_name, repository
 from swarmpy.registry.platforms import Platform, host_platform, rank_platform
 from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage
-from swarmpy.shipping.images import reuse_layers
+from swarmpy.shipping.images import ImageDocuments, PackedImage, reuse_layers
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
 from swarmpy.stack.builds import StackImage, in_build_order
+from swarmpy.units import human_bytes
 
 if TYPE_CHECKING:
+    from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
     from swarmpy.model.node import Node
@@ -38,13 +41,14 @@ class StackBuild:
 
     def __init__(
         self,
-        session: Session,
+        board: StatusBoard,
         client: Client,
         stack: str,
         images: Sequence[StackImage],
         specs: Mapping[str, ServiceSpec],
     ) -> None:
-        self._session, self._client = session, client
+        self._board, self._session, self._client = board, board.session, client
+        self._built_in: dict[str, str] = {}
         self._stack, self._specs = stack, specs
         self._images = in_build_order(images)
         self._by_service = {short: image for image in images for short in image.services}
@@ -63,15 +67,18 @@ class StackBuild:
                 self._session.warn(f"Warning: {image.name}: {warning}")
         built, results = {}, {}
         for image in self._images:
-            self._say(f"Building {image.name} for {', '.join(map(str, platforms[image.name]))} with {builder.name}")
+            how = f"for {', '.join(map(str, platforms[image.name]))} with {builder.name}"
+            self._board.event(f"Building {image.name} {how}")
+            self._show(image.name, f"building {how}")
+            started_s = self._board.elapsed_s
             built[image.name] = [await self._build(builder, image, one, output) for one in platforms[image.name]]
-            self._say(f"Built {image.name}")
+            self._built_in[image.name] = format_seconds(self._board.elapsed_s - started_s)
+            self._board.event(f"Built {image.name} in {self._built_in[image.name]}")
+            self._show(image.name, "", is_done=True)
         for image in self._images:
             current = [deployed[short].task.container.image for short in image.services if short in deployed]
             try:
-                reference = await self._ship(
-                    builder, image.name, built[image.name], current, upload=upload, quiet=quiet
-                )
+                reference = await self._ship(builder, image.name, built[image.name], current, upload=upload)
             except SwarmError as error:
                 message = f"cannot upload {image.name}: {error.message}\n{_NOTHING_CHANGED}"
                 raise SwarmError(error.code, message, retryable=error.retryable, reason=error.reason) from error
@@ -124,35 +131,43 @@ class StackBuild:
         return f"localhost/swarmpy/{image_name(self._stack)}/{image.name}:{str(platform).replace('/', '-')}"
 
     async def _ship(
-        self,
-        builder: Builder,
-        name: str,
-        built: Sequence[StoredImage],
-        current: Sequence[str],
-        *,
-        upload: bool,
-        quiet: bool,
+        self, builder: Builder, name: str, built: Sequence[StoredImage], current: Sequence[str], *, upload: bool
     ) -> str:
         """Return the reference of a built image, after uploading it unless one of `current` has the same content."""
         stored = await self._client.swarm_images.available(self._stack)
         known = {layer.diff_id: layer for one in reversed(stored) for layer in one.layers}
         with temporary_directory() as directory:
-            with self._session.warn_if_slow(f"Compressing the new layers of {name}...", SLOW_EXPORT_S):
-                image = reuse_layers(await pack(builder, built, known, directory), known)
+            self._show(name, "compressing the new layers")
+            image = reuse_layers(await pack(builder, built, known, directory), known)
             documents = documents_of(image, known)
             same = {one.id for one in stored if one.fingerprint == documents.fingerprint}
             if reference := next((one for one in current if one in same), None):
-                self._say(f"Image {name} is unchanged")
+                self._board.event(f"Image {name} is unchanged")
+                self._show(name, "unchanged", is_done=True)
                 return reference
             if not upload:
+                self._show(name, "", is_done=True)
                 return f"{repository(self._stack, name)}@{documents.digest}"
-            return (
-                await upload_image(self._session, self._client, self._stack, name, image, documents, quiet=quiet)
-            ).id
+            return await self._upload(name, image, documents)
 
-    def _say(self, line: str) -> None:
-        self._session.echo(line)
-        self._session.out.flush()
+    async def _upload(self, name: str, image: PackedImage, documents: ImageDocuments) -> str:
+        total = human_bytes(sum(layer.blob.size_bytes for layer in image.layers.values()))
+        sent_bytes: dict[str, int] = {}
+
+        def show(blob: ImageBlob, done_bytes: int) -> None:
+            sent_bytes[blob.digest] = done_bytes
+            self._show(name, f"uploading {human_bytes(sum(sent_bytes.values()))} of {total}")
+
+        self._show(name, f"uploading {total}")
+        result = await send(self._session, self._client, self._stack, name, image, documents, show)
+        if not self._board.is_quiet:
+            self._board.event(uploaded_line(name, result))
+        self._show(name, f"{human_bytes(result.sent_bytes)} uploaded", is_done=True)
+        return result.status.image.id
+
+    def _show(self, name: str, text: str, *, is_done: bool = False) -> None:
+        built = f"built in {self._built_in[name]}" if name in self._built_in else ""
+        self._board.set(f"image {name}", name, ", ".join(filter(None, (built, text))), is_done=is_done)
 
 
 def _emulation_hint(platform: Platform) -> str:

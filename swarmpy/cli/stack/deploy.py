@@ -7,14 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarmpy.cli.service.wait import print_warnings
-from swarmpy.cli.service.wait_many import wait_for_services
+from swarmpy.cli.rollout.group import RolloutGroup
+from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.data import apply_data, list_data, list_stack_data, remove_data, unused_data, with_payloads
 from swarmpy.cli.stack.dependencies import DependencyWaiter
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
 from swarmpy.cli.stack.preparation import drop_disallowed_settings, resolve_images
+from swarmpy.cli.stack.report import describe_sites, repeat_unset_variables, summarize
 from swarmpy.cli.stack.state import fetch_stack_state, list_stack_services
 from swarmpy.cli.stack.steps import StepRunner
 from swarmpy.errors import SwarmError
@@ -22,7 +23,7 @@ from swarmpy.stack.failure_report import failure_report
 from swarmpy.stack.plan import DeployStep, plan_deploy
 
 if TYPE_CHECKING:
-    from swarmpy.cli.session import Session
+    from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
     from swarmpy.model.service import Service
@@ -33,7 +34,7 @@ _INTERRUPTED_MESSAGE: Final = (
 )
 
 
-def deploy_stack(session: Session, request: DeployRequest) -> None:
+def deploy_stack(board: StatusBoard, request: DeployRequest) -> None:
     """Deploy a stack and, unless detached, wait for it to converge.
 
     Raises:
@@ -41,7 +42,7 @@ def deploy_stack(session: Session, request: DeployRequest) -> None:
     """
     sent: list[DeployStep] = []
     try:
-        session.run(lambda client: _StackDeploy(session, client, request, sent).run())
+        board.session.run(lambda client: _StackDeploy(board, client, request, sent).run())
     except click.Abort:
         if not sent:
             raise
@@ -55,23 +56,30 @@ class _StackDeploy:
         sent: gets each step once the managers have accepted it.
     """
 
-    def __init__(self, session: Session, client: Client, request: DeployRequest, sent: list[DeployStep]) -> None:
-        self._session, self._client, self._request = session, client, request
+    def __init__(self, board: StatusBoard, client: Client, request: DeployRequest, sent: list[DeployStep]) -> None:
+        self._board, self._session, self._client, self._request = board, board.session, client, request
         self._resolver = request.resolver_factory(client)
         self._sent = sent
         self._steps: list[DeployStep] = []
         self._rotated: list[str] = []  # the secrets and configs that got new data
-        self._runner = StepRunner(session, client, self._resolver, sent)
+        self._rollouts = RolloutGroup(board, client)
+        self._runner = StepRunner(board, client, self._resolver, self._rollouts, sent)
 
     async def run(self) -> None:
         await self._check()
         built = await self._build()
+        self._board.activity = "submitting the changes"
         try:
             await self._apply(built)
-            if not self._request.detach:
-                await self._wait()
+            summary = "" if self._request.detach else await self._wait()
         except SwarmError as error:
             raise await self._with_report(error) from error
+        finally:
+            self._board.close()
+            if self._sent:
+                repeat_unset_variables(self._session, self._request)
+        if summary:
+            self._board.note(summary)
 
     async def _check(self) -> None:
         self._request = await check_stack(self._session, self._client, self._request, self._resolver)
@@ -96,7 +104,7 @@ class _StackDeploy:
         services = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
         self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)
         waiter = DependencyWaiter(
-            session, client, services, self._runner.flush_warnings, detach=request.detach, quiet=request.quiet
+            self._board, self._rollouts, services, self._runner.flush_warnings, detach=request.detach
         )
         await self._runner.run(services, self._steps, waiter)
         if request.prune:
@@ -108,18 +116,26 @@ class _StackDeploy:
         await remove_networks(session, client, networks)
         await remove_data(session, client, unused_data(await list_stack_data(client, request.name), request.data))
 
-    async def _wait(self) -> None:
-        session, client, runner = self._session, self._client, self._runner
-        session.out.flush()
-        await wait_for_services(session, client, runner.changed, runner.kept, quiet=self._request.quiet)
-        await print_warnings(session, client, runner.changed)
+    async def _wait(self) -> str:
+        """Wait for the services, and return the summary; empty if an update waits for the user."""
+        results = await self._rollouts.wait()
+        await print_warnings(self._session, self._client, self._runner.changed)
+        for progress in results:
+            print_next_step(self._session, progress)
+        if self._request.quiet or any(progress.awaits for progress in results):
+            return ""
+        return await summarize(self._board, self._client, self._request, self._rollouts.reachable, self._runner.changed)
 
     async def _with_report(self, error: SwarmError) -> SwarmError:
         """Return the error with a report on what the deploy has changed, and how to undo it."""
         name = self._request.name
         undone = () if error.retryable else await _rolled_back(self._client, name, self._runner.changed)
         report = failure_report(name, self._steps, self._sent, data=self._rotated, rolled_back=undone)
-        return SwarmError(error.code, error.message + report, retryable=error.retryable, reason=error.reason)
+        failed = self._rollouts.failed
+        sites = await describe_sites(self._session, self._client, name, failed) if failed else []
+        return SwarmError(
+            error.code, "\n".join((error.message, *sites)) + report, retryable=error.retryable, reason=error.reason
+        )
 
 
 async def _rolled_back(client: Client, name: str, changed: Sequence[Service]) -> list[str]:

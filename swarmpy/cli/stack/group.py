@@ -102,21 +102,27 @@ def deploy(
     name: str,
 ) -> None:
     """Deploy a new stack or update an existing one."""
+    from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.stack.deploy import deploy_stack
     from swarmpy.cli.stack.images import StackImages
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.stack.configs_secrets import load_data
 
+    board = StatusBoard(session, quiet=quiet, activity="checking the stack", live=not detach, prefix=f"{name}_")
+    session = click.get_current_context().with_resource(board).session
     loaded = _load(session, files, profiles)
     desired = _convert(session, loaded, name, strict=strict, build=build)
-    images = StackImages(session, name, loaded.directory, build=build, builder=builder, upload=True, quiet=quiet)
+    images = StackImages(board, name, loaded.directory, build=build, builder=builder, upload=True, quiet=quiet)
     policy = parse_choice(resolve_image, ResolveImagePolicy)
 
     def resolver_factory(client: Client) -> ServiceImageResolver:
         return ServiceImageResolver(session, client, policy, with_auth=with_auth)
 
     data = load_data(desired.data)
-    deploy_stack(session, DeployRequest(name, desired, data, images, resolver_factory, prune, strict, detach, quiet))
+    unset = tuple(dict.fromkeys(one.variable for one in loaded.found if one.variable))
+    deploy_stack(
+        board, DeployRequest(name, desired, data, images, resolver_factory, prune, strict, detach, quiet, unset)
+    )
 
 
 @stack.command()
@@ -146,6 +152,7 @@ def plan(
 
     Exits with 0 if there are no changes, and with 2 if there are.
     """
+    from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.stack.images import StackImages
     from swarmpy.cli.stack.plan import show_plan
     from swarmpy.cli.stack.request import DeployRequest
@@ -153,7 +160,8 @@ def plan(
 
     loaded = _load(session, files, profiles)
     desired = _convert(session, loaded, name, strict=strict, build=build)
-    images = StackImages(session, name, loaded.directory, build=build, builder=builder, upload=False, quiet=False)
+    board = StatusBoard(session, quiet=False, live=False)  # not entered, so that a plan has no lines about its pace
+    images = StackImages(board, name, loaded.directory, build=build, builder=builder, upload=False, quiet=False)
     policy = parse_choice(resolve_image, ResolveImagePolicy)
 
     def resolver_factory(client: Client) -> ServiceImageResolver:

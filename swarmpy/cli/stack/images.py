@@ -21,6 +21,7 @@ from swarmpy.stack.files.paths import is_remote_context
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
+    from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
     from swarmpy.model.service import SourceRevision
@@ -42,13 +43,17 @@ class StackImages:
         upload: False for a plan, which only computes the references that new images would have.
     """
 
-    session: Session
+    board: StatusBoard
     stack: str
     directory: Path
     build: bool
     builder: str | None
     upload: bool
     quiet: bool
+
+    @property
+    def session(self) -> Session:
+        return self.board.session
 
     def __post_init__(self) -> None:
         if self.builder and not self.build:
@@ -98,7 +103,7 @@ class StackImages:
 
         # Before the build, so that a dirty tree is not blamed on what happens meanwhile.
         sources = [await self._source(image) for image in images]
-        build = StackBuild(self.session, client, self.stack, images, {k: one.spec for k, one in services.items()})
+        build = StackBuild(self.board, client, self.stack, images, {k: one.spec for k, one in services.items()})
         built = await build.run(deployed, self.builder, upload=self.upload, quiet=self.quiet)
         return {
             short: _with_image(services[short], *built[image.name], source)

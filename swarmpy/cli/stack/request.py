@@ -21,6 +21,7 @@ class DeployRequest:
     Attributes:
         data: the stack's secrets and configs, with their contents loaded.
         resolver_factory: creates the `ServiceImageResolver` that resolves image digests and credentials.
+        unset_variables: those that the files use, and for which they got an empty string.
     """
 
     name: str
@@ -32,3 +33,4 @@ class DeployRequest:
     strict: bool = False
     detach: bool = False
     quiet: bool = False
+    unset_variables: tuple[str, ...] = ()

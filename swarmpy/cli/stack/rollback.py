@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.service.wait import print_warnings
 from swarmpy.cli.service.wait_many import wait_for_services
 
 if TYPE_CHECKING:
@@ -30,8 +29,7 @@ def roll_back_stack(session: Session, name: str, *, force: bool, detach: bool, q
         if not detach:
             session.out.flush()
             services = [(await client.services.get(service_id)).service for service_id in restored]
-            await wait_for_services(session, client, services, (), quiet=quiet, rollback=True)
-            await print_warnings(session, client, services)
+            await wait_for_services(session, client, services, quiet=quiet, rollback=True)
 
     try:
         session.run(work)

@@ -12,19 +12,23 @@ import msgspec
 
 from swarmpy.errors import Code, InvalidSpecError, SwarmError
 from swarmpy.model import features
+from swarmpy.model.spec import UpdateConfig
 from swarmpy.spec_diff.compose_keys import with_compose_keys
 from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
+    from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.cli.rollout.group import RolloutGroup
     from swarmpy.cli.service.images import ServiceImageResolver
-    from swarmpy.cli.session import Session
     from swarmpy.cli.stack.dependencies import DependencyWaiter
     from swarmpy.client import Client
     from swarmpy.model.service import Service, SourceRevision
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.order import StackService
 
+NEW_SERVICE_MONITOR_S: Final = 10.0
+"""A server may open its port and crash seconds later, once it has loaded the application."""
 _CHANGING_ACTIONS: Final = (DeployAction.CREATE, DeployAction.UPDATE, DeployAction.RETRY)
 
 
@@ -32,18 +36,20 @@ class StepRunner:
     """Submits a deploy's steps in order.
 
     Args:
+        rollouts: gets each service that is changed or kept.
         sent: gets each step once the managers have accepted it, for the caller to report after an interruption.
     """
 
     def __init__(
         self,
-        session: Session,
+        board: StatusBoard,
         client: Client,
         resolver: ServiceImageResolver,
+        rollouts: RolloutGroup,
         sent: list[DeployStep],
     ) -> None:
-        self._session, self._client = session, client
-        self._resolver = resolver
+        self._board, self._client = board, client
+        self._resolver, self._rollouts = resolver, rollouts
         self._deploy_id = ""
         self._sources: dict[str, SourceRevision | None] = {}
         self._sent = sent
@@ -53,10 +59,6 @@ class StepRunner:
     @property
     def changed(self) -> list[Service]:
         return [self._submitted[step.name] for step in self._sent if step.action in _CHANGING_ACTIONS]
-
-    @property
-    def kept(self) -> list[Service]:
-        return [self._submitted[step.name] for step in self._sent if step.action is DeployAction.KEEP]
 
     async def run(
         self, services: Sequence[StackService], steps: Iterable[DeployStep], waiter: DependencyWaiter
@@ -75,7 +77,7 @@ class StepRunner:
                     releases.append(step)
                     continue
                 if step.action in _CHANGING_ACTIONS:
-                    await waiter.wait(step.name, self._submitted, self.changed)
+                    await waiter.wait(step.name, self._submitted)
                 await self._submit_with_releases(step, releases)
                 releases = []
         finally:
@@ -85,7 +87,7 @@ class StepRunner:
         """Print the managers' warnings, one line for identical ones. They may explain a wait that follows."""
         warnings, self._warnings = self._warnings, {}
         for warning, names in warnings.items():
-            self._session.warn(f"Warning: {join_words(names)}: {warning}")
+            self._board.session.warn(f"Warning: {join_words(names)}: {warning}")
 
     async def _submit_with_releases(self, step: DeployStep, releases: Sequence[DeployStep]) -> None:
         taken = [one for one in releases if one.frees_routes]
@@ -101,8 +103,13 @@ class StepRunner:
 
     async def _submit(self, step: DeployStep, *, take_routes: bool = False) -> None:
         current = replace(step, service=self._submitted.get(step.name, step.service))  # it may have freed a port
-        self._submitted[step.name] = await self._execute(current, take_routes=take_routes)
+        service = self._submitted[step.name] = await self._execute(current, take_routes=take_routes)
         self._sent.append(step)
+        if step.action is DeployAction.REMOVE:
+            self._board.set(step.name, step.name, "removed", is_done=True)
+        elif step.action is not DeployAction.FREE_PORTS:
+            is_changed = step.action is not DeployAction.KEEP
+            self._rollouts.add(service, is_changed=is_changed, min_monitor_s=_min_monitor_s(step))
 
     async def _execute(self, step: DeployStep, *, take_routes: bool) -> Service:
         """Execute one step and return the resulting service or, for a removal, the removed one."""
@@ -110,7 +117,7 @@ class StepRunner:
         source = self._sources.get(step.name)
         match step:
             case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
-                self._session.echo(f"Creating service {name}")
+                self._board.event(f"Creating service {name}")
                 with _errors_with_compose_keys(name, spec):
                     auth = await credentials(spec)
                     written = await services.create(
@@ -119,18 +126,18 @@ class StepRunner:
             case DeployStep(
                 DeployAction.UPDATE | DeployAction.RETRY | DeployAction.FREE_PORTS, name, service, spec, reason
             ) if service and spec:
-                self._session.echo(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
+                self._board.event(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
                 with _errors_with_compose_keys(name, spec):
                     auth = await credentials(spec)
                     written = await services.update(
                         service, spec, auth=auth, deploy_id=deploy_id, take_routes=take_routes, source=source
                     )
             case DeployStep(DeployAction.KEEP, name, service) if service is not None:
-                self._session.echo(f"Service {name} is up to date")
+                self._board.event(f"Service {name} is up to date")
                 auth = await credentials(service.spec)
                 return (await services.update(service, service.spec, auth=auth)).service if auth else service
             case DeployStep(DeployAction.REMOVE, name, service) if service is not None:
-                self._session.echo(f"Removing service {name}")
+                self._board.event(f"Removing service {name}")
                 await services.remove(service.id, deploy_id=deploy_id)
                 return service
             case _:
@@ -138,6 +145,12 @@ class StepRunner:
         for warning in written.warnings:
             self._warnings.setdefault(warning, []).append(step.name)
         return written.service
+
+
+def _min_monitor_s(step: DeployStep) -> float:
+    """Return how long a step's tasks must stay up, if that is longer than the monitor period."""
+    is_default = step.spec is not None and step.spec.update.monitor_s == UpdateConfig().monitor_s
+    return NEW_SERVICE_MONITOR_S if step.action is DeployAction.CREATE and is_default else 0.0
 
 
 def _deploy_id(services: Sequence[StackService]) -> str:

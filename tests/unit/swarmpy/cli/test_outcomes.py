@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service import wait_many
+from swarmpy.cli.rollout import group
 from swarmpy.model.service import Move, UpdateStatus
 from swarmpy.model.states import UpdateState
 from tests.support.control import run_all
@@ -48,7 +48,7 @@ def test_scale_reports_a_failure_while_another_service_is_not_ready(manager, clu
         if service.name == "b":
             cluster.remove("b")
 
-    monkeypatch.setattr(wait_many, "FAILURE_GRACE_S", 0.0)
+    monkeypatch.setattr(group, "FAILURE_GRACE_S", 0.0)
     for name in "ab":
         manager(f"{CREATE} --name {name} serve")
     cluster.settle = remove_b

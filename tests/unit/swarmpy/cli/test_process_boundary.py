@@ -12,11 +12,8 @@ from typing import Any
 import pytest
 
 from swarmpy.cli import main as entry
-from swarmpy.cli.output.progress import BarDisplay, LineDisplay, SilentDisplay, create_progress_display
 from swarmpy.cli.session import Session
 from swarmpy.client.blocking import BlockingClient
-from swarmpy.client.progress import Progress, SlotProgress
-from swarmpy.model.states import TaskState
 from tests.support.control import FakeCluster
 from tests.unit.swarmpy.cli.conftest import Shell
 
@@ -81,7 +78,7 @@ def test_ctrl_c_while_waiting_reports_background_operation(
     async def interrupted(*args: Any, **kwargs: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("swarmpy.client.waiting.converge", interrupted)
+    monkeypatch.setattr("swarmpy.cli.rollout.watcher.RolloutWatcher.wait", interrupted)
     outcome = manager("swarmpy service create --process --name web sleep 1")
     assert outcome.status == 130
     assert outcome.err == "Operation continuing in background. Use `swarmpy service ps web` to check progress.\n"
@@ -92,52 +89,6 @@ def test_a_group_without_a_command_shows_its_help(shell: Shell) -> None:
     outcome = shell("swarmpy service")
     assert outcome.status == 0
     assert "Revert a service to an earlier spec" in outcome.out
-
-
-def test_progress_display_depends_on_output_type() -> None:
-    out = io.StringIO()
-    assert isinstance(create_progress_display(make_session(out), quiet=False, monitor_s=5.0), LineDisplay)
-    assert isinstance(create_progress_display(make_session(out, terminal=True), quiet=False, monitor_s=5.0), BarDisplay)
-    assert isinstance(
-        create_progress_display(make_session(out, terminal=True), quiet=True, monitor_s=5.0), SilentDisplay
-    )
-
-
-def progress(state: TaskState, *, done: bool = False, slots: int = 1, **fields: Any) -> Progress:
-    shown = tuple(SlotProgress(slot=n, state=state, done=done, **fields) for n in range(1, slots + 1))
-    return Progress(service_id="abc", name="web", wanted=slots, done=slots if done else 0, slots=shown, converged=done)
-
-
-def test_line_display_prints_each_change_once() -> None:
-    out = io.StringIO()
-    with LineDisplay(make_session(out), monitor_s=1.0) as lines:
-        lines.show(progress(TaskState.PREPARING))
-        for _ in range(3):
-            lines.show(progress(TaskState.REJECTED, reason="no such command: foo"))
-            lines.show(progress(TaskState.NEW, reason="no such command: foo", retrying=True))
-        lines.show(progress(TaskState.RUNNING, done=True))
-        lines.show(progress(TaskState.RUNNING, done=True))
-    assert out.getvalue().splitlines() == [
-        "overall progress: 0 out of 1 tasks",
-        "1/1: preparing",
-        "1/1: rejected: no such command: foo",
-        "1/1: trying again: no such command: foo",
-        "overall progress: 1 out of 1 tasks",
-        "1/1: running",
-        "verify: Waiting 1 second to verify that tasks are stable...",
-        "verify: Service abc converged",
-    ]
-
-
-def test_bar_display_hides_task_bars_above_the_limit() -> None:
-    for slots, drawn in ((3, True), (30, False)):
-        out = io.StringIO()
-        with BarDisplay(make_session(out, terminal=True), monitor_s=5.0) as bars:
-            bars.show(progress(TaskState.PREPARING, slots=slots, reason="waits"))
-            bars.show(progress(TaskState.RUNNING, slots=slots, done=True))
-        assert f"{slots} out of {slots} tasks" in out.getvalue()
-        assert (f"{slots}/{slots}" in out.getvalue()) is drawn
-        assert out.getvalue().endswith("verify: Service abc converged\n")
 
 
 def test_env_file_entries_are_merged_in_order(manager: Shell, cluster: FakeCluster, tmp_path: Path) -> None:

@@ -7,8 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service import wait_many
-from swarmpy.cli.stack import dependencies
+from swarmpy.cli.rollout import group
 from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
 from swarmpy.model.service import UpdateStatus, VersionOrigin
 from swarmpy.model.states import UpdateState
@@ -20,8 +19,8 @@ HOOK = {"x-swarmpy": {"before_update": {"command": "migrate"}}}
 
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch):
-    monkeypatch.setattr(wait_many, "FAILURE_GRACE_S", 0.0)
-    monkeypatch.setattr(dependencies, "WATCH_OTHERS_AFTER_S", 0.0)
+    monkeypatch.setattr(group, "FAILURE_GRACE_S", 0.0)
+    monkeypatch.setattr(group, "WATCH_OTHERS_AFTER_S", 0.0)
 
 
 def succeeds(cluster, service):
@@ -101,8 +100,10 @@ def test_a_condition_is_not_met_while_canaries_wait_for_promotion(manager, clust
 def test_a_paused_update_ends_the_deploy_while_another_service_is_not_ready(manager, cluster):
     done = release(manager, cluster, {"a": {}, "b": {}}, {"a": pauses, "b": hangs})
     assert done.status == 1
-    assert done.err.splitlines()[:2] == [
+    assert done.err.splitlines()[:4] == [
         "Error: service s_a: paused",
+        "s_a is up: the previous version (1) serves with 1 of 1 task.",
+        "Fix the cause and deploy again, or run `swarmpy service rollback s_a`.",
         "Still in progress: s_b; see `swarmpy service ls`",
     ]
 

@@ -1,0 +1,199 @@
+"""The status of a long command: rows that are redrawn on a terminal, and a line after each silence in a pipe."""
+
+from __future__ import annotations
+
+import io
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Self, TextIO, cast
+
+from swarmpy.cli.session import Session
+from swarmpy.model.task import sanitize_text
+
+MAX_SILENCE_S: Final = 8.0
+_TICK_S: Final = 0.2
+_SPINNER: Final = "|/-\\"
+_TIMED_AFTER_S: Final = 3.0
+_MAX_ROWS_IN_A_LINE: Final = 3
+_MAX_PARTIAL_LINE: Final = 8192
+_DEFAULT_SIZE: Final = os.terminal_size((80, 24))
+
+
+@dataclass(frozen=True)
+class _Row:
+    label: str
+    text: str
+    is_done: bool
+    since_s: float
+
+
+class StatusBoard:
+    """Shows what a command is doing, from entering the context until `close`.
+
+    All other output must go through `session`, which puts it above the rows and notes that the silence has ended. A
+    thread does the drawing, so that it continues while the command's own thread is busy.
+
+    Args:
+        activity: what the command is doing while no row is unfinished. It is shown only after a silence.
+        live: whether to use a terminal's live view, if the output is one.
+        prefix: removed from the labels in the live view, such as `shop_`.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        *,
+        quiet: bool,
+        activity: str = "waiting for the managers",
+        live: bool = True,
+        prefix: str = "",
+        monotonic: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.is_live = live and not quiet and session.terminal and session.environ.get("TERM") != "dumb"
+        self.is_quiet = quiet
+        self.activity = activity
+        self._out, self._prefix, self._monotonic = session.out, prefix, monotonic
+        self._streams = _LineStream(session.out, self._write), _LineStream(session.err, self._write)
+        self.session = session.with_streams(*(cast(TextIO, stream) for stream in self._streams))
+        self._rows: dict[str, _Row] = {}
+        self._drawn: list[str] = []
+        self._started_at, self._written_s = session.now(), monotonic()
+        self._lock, self._closed = threading.RLock(), threading.Event()
+        self._thread = threading.Thread(target=self._keep_ticking, daemon=True)
+
+    def __enter__(self) -> Self:
+        if not self.is_quiet:
+            self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+        if self._thread.is_alive():
+            self._thread.join()
+
+    @property
+    def elapsed_s(self) -> float:
+        return max(0.0, self.session.now() - self._started_at)
+
+    def set(self, key: str, label: str, text: str, *, is_done: bool = False) -> None:
+        """Add or change a row."""
+        with self._lock:
+            since_s = self._rows[key].since_s if key in self._rows else self._monotonic()
+            self._rows[key] = _Row(label, sanitize_text(text), is_done, since_s)
+
+    def remove(self, key: str) -> None:
+        with self._lock:
+            self._rows.pop(key, None)
+
+    def event(self, line: str) -> None:
+        """Print a line that the live view replaces with a row. Scripts may parse it, so `quiet` keeps it."""
+        if not self.is_live:
+            self.session.echo(line)
+
+    def note(self, line: str) -> None:
+        """Print a line that stays on a terminal too, unless `quiet`."""
+        if not self.is_quiet:
+            self.session.echo(line)
+
+    def close(self) -> None:
+        """End the live view, and leave all of its rows in their last state."""
+        for stream in self._streams:
+            stream.end_line()
+        with self._lock:
+            if not self._closed.is_set():
+                self._closed.set()
+                if self.is_live:
+                    self._draw([])
+                    rows = [replace(row, is_done=True) for row in self._rows.values()]
+                    self._write(self._out, "".join(f"{line}\n" for line in self._format(rows)))
+
+    def tick(self) -> None:
+        """Redraw the rows, or break a long silence."""
+        with self._lock:
+            if self._closed.is_set():
+                return
+            unfinished = [row for row in self._rows.values() if not row.is_done]
+            if self._monotonic() - self._written_s >= MAX_SILENCE_S and not (self.is_live and unfinished):
+                self._write(self._out, f"[{self.elapsed_s:.0f} s] {_join_rows(unfinished) or self.activity}\n")
+            elif self.is_live:
+                self._draw(self._live_lines())
+
+    def _keep_ticking(self) -> None:
+        while not self._closed.wait(_TICK_S):
+            try:
+                self.tick()
+            except OSError:  # the command's next write fails in the same way, and reports it
+                return
+
+    def _write(self, stream: TextIO, text: str) -> None:
+        with self._lock:
+            self._draw([])
+            stream.write(text)
+            stream.flush()
+            self._written_s = self._monotonic()
+            if self.is_live and not self._closed.is_set():
+                self._draw(self._live_lines())
+
+    def _draw(self, lines: list[str]) -> None:
+        if lines != self._drawn:
+            up = f"\r\x1b[{len(self._drawn)}A" if self._drawn else ""
+            self._out.write(up + "".join(f"\x1b[2K{line}\n" for line in lines) + "\x1b[J")
+            self._out.flush()
+            self._drawn, self._written_s = lines, self._monotonic()
+
+    def _live_lines(self) -> list[str]:
+        """Return the rows cut to the screen, since the cursor cannot return to a line that has wrapped or scrolled."""
+        from rich.cells import set_cell_size
+
+        width, height = _screen_size(self._out)
+        rows, more = list(self._rows.values()), []
+        if len(rows) >= height:
+            rows = sorted(rows, key=lambda row: row.is_done)[: max(0, height - 2)]
+            more = [f" and {len(self._rows) - len(rows)} more"]
+        return [set_cell_size(line, width - 1).rstrip() for line in (*self._format(rows), *more)]
+
+    def _format(self, rows: Sequence[_Row]) -> Iterable[str]:
+        now_s, labels = self._monotonic(), [row.label.removeprefix(self._prefix) for row in rows]
+        width = max(map(len, labels), default=0)
+        for label, row in zip(labels, rows, strict=True):
+            mark = " " if row.is_done else _SPINNER[int(now_s / _TICK_S) % len(_SPINNER)]
+            timer = (
+                f" ({now_s - row.since_s:.0f} s)" if not row.is_done and now_s - row.since_s >= _TIMED_AFTER_S else ""
+            )
+            yield f"{mark}{label and label.ljust(width + 2)}{row.text}{timer}"
+
+
+class _LineStream(io.TextIOBase):
+    """Passes on only whole lines, so that the board's own output never starts in the middle of one."""
+
+    def __init__(self, target: TextIO, write: Callable[[TextIO, str], None]) -> None:
+        self._target, self._write = target, write
+        self._partial = ""
+
+    def write(self, text: str) -> int:
+        lines, newline, self._partial = (self._partial + text).rpartition("\n")
+        if newline:
+            self._write(self._target, lines + newline)
+        if len(self._partial) > _MAX_PARTIAL_LINE:
+            self.end_line()
+        return len(text)
+
+    def end_line(self) -> None:
+        if self._partial:
+            self.write("\n")
+
+
+def _join_rows(rows: Sequence[_Row]) -> str:
+    parts = [f"{row.label}: {row.text}" for row in rows[:_MAX_ROWS_IN_A_LINE]]
+    return " | ".join([*parts, f"and {len(rows) - len(parts)} more"] if len(rows) > len(parts) else parts)
+
+
+def _screen_size(out: TextIO) -> os.terminal_size:
+    try:
+        size = os.get_terminal_size(out.fileno())
+    except OSError:
+        return _DEFAULT_SIZE
+    return size if all(size) else _DEFAULT_SIZE

@@ -1,0 +1,56 @@
+"""The explanation of a failed rollout: the task's last lines, whether the service is up, and the next command."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarmpy.client.rollout import Rollout
+from swarmpy.errors import SwarmError
+from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+
+def find_culprit(rollout: Rollout) -> Task | None:
+    """Return the new task whose log most likely explains a failure, if any has run."""
+    ran = [task for task in rollout.new_tasks if _has_log(task)]
+    suspects = (
+        [task for task in rollout.last_exits if _has_log(task)]
+        or [task for task in ran if task.error]
+        or [task for task in ran if not task.is_endpoint or task.serves_no_port]
+        or (ran if rollout.service.spec_version != rollout.version else [])  # such as canaries over an error limit
+    )
+    return suspects[-1] if suspects else None
+
+
+def _has_log(task: Task) -> bool:
+    return task.state in (TaskState.RUNNING, TaskState.COMPLETE, TaskState.SHUTDOWN, TaskState.FAILED)
+
+
+async def quote_task(client: Client, service_name: str, task: Task) -> list[str]:
+    """Return a heading and the last lines of a task, or one line on why there are none."""
+    if not _has_log(task):
+        return []
+    name = f"{service_name}.{task.place}"
+    try:
+        lines = await client.quote_logs(task.id)
+    except SwarmError as error:  # a role without logs, or managers of an older release
+        return [f"The log of {name} cannot be shown: {error.message}"]
+    if not lines:
+        return [f"No output of {name} was found."]
+    heading = f"Last lines of {name} (all of them: `swarmpy service logs {task.id}`):"
+    return [heading, *(f"  | {line}".rstrip() for line in lines)]
+
+
+def next_step(rollout: Rollout) -> str:
+    """Return what the user can do about a failed rollout."""
+    service = rollout.service
+    retry = "deploy again" if service.stack else "update the service"
+    if service.spec_version != rollout.version and not rollout.progress.converged:
+        return f"The rollback has not restored all tasks: see `swarmpy service ps {service.name}`."
+    if service.spec_version == rollout.version and service.previous_spec is not None and is_update_open(service):
+        return f"Fix the cause and {retry}, or run `swarmpy service rollback {service.name}`."
+    return f"Fix the cause and {retry}; `swarmpy service ps {service.name}` lists the tasks."

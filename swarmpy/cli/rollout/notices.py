@@ -1,0 +1,149 @@
+"""The choice of what to tell the user while a rollout is still in progress. Pure.
+
+Every start passes through states that would be problems if they lasted: a task has no node yet, or nothing listens on
+its port. If those were printed in every deploy, they would go unnoticed in the one where they matter. So each kind of
+problem has a delay, and is reported once for all replicas.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from swarmpy.cli.rollout.ports import PortBaseline
+from swarmpy.cli.rollout.status import describe_exits, format_seconds
+from swarmpy.client.early_exits import exit_reason
+from swarmpy.client.rollout import Rollout
+from swarmpy.model.release import DEFAULT_DEADLINE_S
+from swarmpy.model.release_progress import is_rolling_out
+from swarmpy.model.states import FailureAction, TaskState, UpdateState
+from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
+
+BLOCKED_AFTER_S: Final = 3.0
+"""The delay for a problem that a good start does not have, or only briefly. By then a crash has ended most updates."""
+SLOW_AFTER_S: Final = 10.0
+"""The delay for a running task that is not ready."""
+QUOTE_AFTER_S: Final = 20.0
+"""When to show the log of a running task that is not ready."""
+MAX_NOTICES: Final = 12
+"""Errors that contain a time or an ID are all different."""
+
+
+@dataclass(frozen=True)
+class Notice:
+    """Lines for the user, and the task whose log should follow them."""
+
+    lines: tuple[str, ...] = ()
+    quoted: Task | None = None
+
+
+class _Kind(enum.Enum):
+    BLOCKED = enum.auto()
+    ROLLED_BACK = enum.auto()
+    EXITED = enum.auto()
+    OUT_OF_MEMORY = enum.auto()
+    LISTENS_ELSEWHERE = enum.auto()
+    SLOW = enum.auto()
+    VERY_SLOW = enum.auto()
+
+
+_DELAYS_S: Final = {_Kind.SLOW: SLOW_AFTER_S, _Kind.VERY_SLOW: QUOTE_AFTER_S}
+_NOT_IN_STATUS: Final = (_Kind.ROLLED_BACK, _Kind.EXITED, _Kind.VERY_SLOW)
+
+
+class _Problem(NamedTuple):
+    kind: _Kind
+    text: str
+    task: Task | None = None
+
+    @property
+    def key(self) -> tuple[_Kind, str]:
+        """What the delay applies to. The exits of a crash loop share one, since each is soon followed by the next."""
+        return self.kind, "" if self.task is None or self.kind is _Kind.EXITED else self.task.id
+
+
+class NoticeTracker:
+    """Turns snapshots of one rollout into notices. Times are monotonic seconds.
+
+    Attributes:
+        problem: the first problem that has outlasted its delay and still holds a task up.
+    """
+
+    def __init__(self, baseline: PortBaseline) -> None:
+        self._baseline = baseline
+        self._since_s: dict[tuple[_Kind, str], float] = {}
+        self._reported: set[str] = set()
+        self._has_given_outlook = False
+        self.problem = ""
+
+    def update(self, rollout: Rollout, now_s: float) -> list[Notice]:
+        """Return the notices that have become due."""
+        problems = list(_find_problems(rollout))
+        self._since_s = {one.key: self._since_s.get(one.key, now_s) for one in problems}
+        due = [one for one in problems if now_s - self._since_s[one.key] >= _DELAYS_S.get(one.kind, BLOCKED_AFTER_S)]
+        self.problem = next((one.text for one in due if one.kind not in _NOT_IN_STATUS), "")
+        notices = []
+        for problem in due:
+            if problem.text not in self._reported and len(self._reported) < MAX_NOTICES:
+                self._reported.add(problem.text)
+                notices.append(self._to_notice(rollout, problem, now_s - self._since_s[problem.key]))
+        return notices
+
+    def _to_notice(self, rollout: Rollout, problem: _Problem, waited_s: float) -> Notice:
+        name, task = rollout.service.name, problem.task
+        if task is None:
+            return Notice((f"{name}: {problem.text}",))
+        if problem.kind is _Kind.EXITED:
+            return Notice((f"{name}: {describe_exits(rollout)}: {problem.text}",), task)
+        lines = (f"{name}.{task.place}: {problem.text}",)
+        if problem.kind is _Kind.VERY_SLOW:
+            return Notice(lines, task)
+        if problem.kind in (_Kind.LISTENS_ELSEWHERE, _Kind.SLOW) and not self._has_given_outlook:
+            self._has_given_outlook = True
+            return Notice((*lines, f"  {self._outlook(rollout, task, waited_s)}"))
+        return Notice(lines)
+
+    def _outlook(self, rollout: Rollout, task: Task, waited_s: float) -> str:
+        """Return what serves meanwhile, what happens if the task stays as it is, and how to give up."""
+        service = rollout.service
+        if not is_rolling_out(service) or service.previous_spec is None:
+            return "Still waiting. If this is a mistake, press Ctrl-C, fix it and try again."
+        is_serving = any(not one.serves_no_port for one in rollout.ready(rollout.old_tasks))
+        parts = [f"The previous version is {'still' if is_serving else 'not'} serving."]
+        is_required = not task.closed_ports or not self._baseline.served.isdisjoint(task.closed_ports)
+        if is_required and service.update_policy.failure_action is not FailureAction.CONTINUE:
+            left_s = max(0.0, (service.spec.release.deadline_s or DEFAULT_DEADLINE_S) - waited_s)
+            parts.append(f"Unless this changes, the update fails in about {format_seconds(left_s)}.")
+        return " ".join((*parts, f"To give up now, run `swarmpy service rollback {service.name}`."))
+
+
+def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
+    if rollout.progress.note:
+        yield _Problem(_Kind.BLOCKED, rollout.progress.note)
+    if (
+        rollout.service.spec_version != rollout.version
+        and rollout.service.update_status.state is UpdateState.ROLLBACK_STARTED
+    ):
+        yield _Problem(_Kind.ROLLED_BACK, rollout.service.update_status.message)
+    if rollout.last_exits:
+        last = rollout.last_exits[-1]
+        yield _Problem(_Kind.EXITED, exit_reason(last), last)
+    for task in rollout.new_tasks:
+        if task.is_wanted:
+            yield from _task_problems(task, rollout.outages.get(task.id, ""), is_job=bool(rollout.progress.run))
+
+
+def _task_problems(task: Task, outage: str, *, is_job: bool) -> Iterator[_Problem]:
+    if blocker := outage or task.pending_reason or (task.not_ready_reason if task.state < TaskState.RUNNING else ""):
+        yield _Problem(_Kind.BLOCKED, blocker, task)
+    elif task.state is TaskState.RUNNING and not task.ready and not is_job:
+        if task.oom_kills:
+            yield _Problem(_Kind.OUT_OF_MEMORY, "the kernel kills its processes for lack of memory", task)
+        if task.status_reason == Reason.LISTENS_ELSEWHERE:
+            yield _Problem(_Kind.LISTENS_ELSEWHERE, task.not_ready_reason, task)
+        elif task.not_ready_reason:
+            yield _Problem(_Kind.SLOW, task.not_ready_reason, task)
+        yield _Problem(_Kind.VERY_SLOW, f"not ready after {format_seconds(QUOTE_AFTER_S)}", task)

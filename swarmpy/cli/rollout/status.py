@@ -1,0 +1,108 @@
+"""Short statements on a rollout: how far it is, and which version is serving. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from swarmpy.client.rollout import Rollout
+from swarmpy.model.release_progress import release_stage
+from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+
+_PHASES: Final = (
+    (TaskState.PENDING, "scheduling"),
+    (TaskState.PREPARING, "fetching and unpacking the image"),
+    (TaskState.RUNNING, "starting"),
+)
+"""The name of each phase of a task's start, by its last state."""
+
+
+def format_count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
+def format_seconds(seconds: float) -> str:
+    """Return a rounded duration: `0.8 s`, `42 s` or `10 minutes`."""
+    if seconds >= 180:
+        return f"{seconds / 60:.0f} minutes"
+    return f"{seconds:.1f} s" if seconds < 1 else f"{seconds:.0f} s"
+
+
+def describe_progress(rollout: Rollout, verb: str, problem: str = "") -> str:
+    """Return an unfinished rollout's state, such as `1/2 updated, 1 old task serving; starting`.
+
+    Args:
+        problem: shown instead of the phase.
+    """
+    progress = rollout.progress
+    parts = [f"{progress.done}/{progress.wanted} {verb}"]
+    if rollout.service.spec_version == rollout.version and (old := rollout.ready(rollout.old_tasks)):
+        parts.append(f"{format_count(len(old), 'old task')} serving")
+    if rollout.exit_count:
+        parts.append(describe_exits(rollout))
+    return "; ".join(filter(None, (", ".join(parts), problem or _describe_phase(rollout))))
+
+
+def describe_exits(rollout: Rollout) -> str:
+    has_crashed = any(task.state is TaskState.FAILED for task in rollout.last_exits)
+    has_started = any(task.state is TaskState.COMPLETE for task in rollout.last_exits)
+    verb = "crashed" if has_crashed else "exited" if has_started else "failed to start"
+    return f"{verb} {'once' if rollout.exit_count == 1 else f'{rollout.exit_count} times'}"
+
+
+def _describe_phase(rollout: Rollout) -> str:
+    progress = rollout.progress
+    if progress.converged and any(task.serves_no_port for task in rollout.new_tasks):
+        return "nothing listens on its ports"
+    if progress.converged:
+        return "checking that it stays up"
+    if progress.awaits_hook:
+        return "running the before-update command"
+    if release_stage(rollout.service) not in (ReleaseStage.NONE, ReleaseStage.ROLLING) and progress.release:
+        return progress.release[-1]
+    slots = [slot for slot in progress.slots if not slot.done and not slot.awaits_update]
+    if not slots:
+        return f"waiting for {format_count(progress.stopping, 'task')} to stop" if progress.stopping else ""
+    state = min(slot.state for slot in slots)
+    if state is TaskState.READY and any(task.occupies_node for task in rollout.old_tasks) and not rollout.exit_count:
+        return "stopping the old task"
+    if state is TaskState.RUNNING and progress.run:
+        return "running"
+    phase = next((name for last, name in _PHASES if state <= last), "")
+    return "restarting" if not phase or any(slot.retrying for slot in slots) else phase
+
+
+def describe_availability(rollout: Rollout, url: str = "") -> str:
+    """Return whether a service is up after a failure, and which version serves.
+
+    A task that is ready between two crashes, or listens on none of its ports, does not count as serving.
+    """
+    service = rollout.service
+    crashing = {task.place for task in rollout.last_exits}
+    old = [task for task in rollout.ready(rollout.old_tasks) if not task.serves_no_port]
+    ready = rollout.ready(rollout.new_tasks)
+    new = [task for task in ready if not task.serves_no_port and task.place not in crashing]
+    name, tasks = f"{service.name} ({url})" if url else service.name, format_count(rollout.progress.wanted, "task")
+    if old:
+        count = min(len(old), rollout.progress.wanted)
+        also = f", and version {rollout.version} with {len(new)}" if new else ""
+        return (
+            f"{name} is up: the previous version ({_name_version(rollout, old)}) serves with {count} of {tasks}{also}."
+        )
+    if not new:
+        why = (
+            "its tasks do not stay up" if crashing else "no task listens on its ports" if ready else "no task is ready"
+        )
+        return f"{name} is DOWN: {why}."
+    state = "may be down" if crashing else "is up"
+    return f"{name} {state}: version {rollout.version} serves with {len(new)} of {tasks}."
+
+
+def _name_version(rollout: Rollout, tasks: Sequence[Task]) -> str:
+    """Return the number, and if it is known the commit, of the version that old tasks run."""
+    origin = rollout.service.origin
+    if rollout.service.spec_version != rollout.version and origin is not None and origin.restored_from:
+        return f"{origin.restored_from}, commit {origin.source.short}" if origin.source else str(origin.restored_from)
+    return " and ".join(map(str, sorted({task.spec_version for task in tasks})))

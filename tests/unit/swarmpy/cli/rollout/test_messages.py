@@ -1,0 +1,130 @@
+"""What is said about a rollout, and when."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.cli.rollout.notices import MAX_NOTICES, NoticeTracker
+from swarmpy.cli.rollout.ports import PortBaseline
+from swarmpy.cli.rollout.status import describe_availability, describe_progress
+from swarmpy.cli.rollout.urls import port_url, route_url
+from swarmpy.client.convergence import Convergence
+from swarmpy.model.endpoints import HostPort, ServicePort, TargetPort, Transport
+from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.service import Service
+from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceMode, ServiceSpec
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
+
+SPEC = ServiceSpec(name="web", mode=ServiceMode(replicas=2), endpoint=EndpointSpec(ports=(PortSpec(80, 8080),)))
+UPDATE = Service(id="s", spec=SPEC, previous_spec=SPEC, spec_version=2)
+CLOSED = {"closed_ports": (TargetPort(80),)}
+STARTING = {**CLOSED, "ready": False, "not_ready_reason": "nothing listens on port 80 yet"}
+ELSEWHERE = {**STARTING, "not_ready_reason": "it listens on port 5000", "status_reason": Reason.LISTENS_ELSEWHERE}
+CRASHED = {"id": "crashed", "state": TaskState.FAILED, "ready": False, "error": "exited with code 3"}
+
+
+def task(version, slot, **fields):
+    running = Task(f"{version}.{slot}", "s", version, slot, "n", state=TaskState.RUNNING, ready=True)
+    return replace(running, **{"host_ports": (HostPort(80, 20000),), "created_at": version, **fields})
+
+
+OLD = (task(1, 1), task(1, 2))
+
+
+def rollout(*tasks, service=UPDATE):
+    state = Convergence(service, now=0.0)
+    state.reset(service, tasks)
+    return state.rollout()
+
+
+def timeline(snapshot, seconds=30):
+    """Return the lines and the quoted task of the notices about an unchanging rollout, by second."""
+    tracker = NoticeTracker(PortBaseline.of(snapshot))
+    notices = ((second, notice) for second in range(seconds) for notice in tracker.update(snapshot, second))
+    return [(second, *notice.lines, *([notice.quoted.id] if notice.quoted else [])) for second, notice in notices]
+
+
+def test_a_wrong_port_is_reported_early_and_once_with_what_happens_next():
+    assert timeline(rollout(*OLD, task(2, 1, **ELSEWHERE), task(2, 2, **ELSEWHERE))) == [
+        (
+            3,
+            "web.1: it listens on port 5000",
+            "  The previous version is still serving. Unless this changes, the update fails in about 10 minutes. "
+            "To give up now, run `swarmpy service rollback web`.",
+        ),
+        (20, "web.1: not ready after 20 s", "2.1"),
+    ]
+
+
+def test_a_start_of_ordinary_length_gets_no_notice():
+    starting = rollout(*OLD, task(2, 1, **STARTING))
+    assert timeline(starting, 10) == []
+    assert timeline(starting, 11)[0][:2] == (10, "web.1: nothing listens on port 80 yet")
+
+
+def test_a_port_that_was_never_served_is_not_said_to_fail_the_update():
+    (_, _, outlook), *_ = timeline(rollout(task(1, 1, **CLOSED), task(2, 1, **ELSEWHERE)))
+    assert outlook == "  The previous version is not serving. To give up now, run `swarmpy service rollback web`."
+
+
+def test_a_new_service_is_not_told_to_roll_back():
+    (_, _, outlook), *_ = timeline(rollout(task(1, 1, **ELSEWHERE), service=Service(id="s", spec=SPEC)))
+    assert "rollback" not in outlook
+
+
+def test_crashes_are_counted_and_the_log_is_quoted_once():
+    waiting = task(2, 1, state=TaskState.READY, ready=False, created_at=9)
+    crashing = rollout(task(2, 1, **CRASHED), task(2, 1, **{**CRASHED, "id": "again"}), waiting)
+    assert timeline(crashing) == [(3, "web: crashed 2 times: exited with code 3", "again")]
+    assert describe_progress(crashing, "ready") == "0/2 ready, crashed 2 times; restarting"
+
+
+def test_errors_that_always_differ_do_not_flood_the_output():
+    tracker = NoticeTracker(PortBaseline())
+    snapshots = (rollout(task(2, 1, **{**CRASHED, "error": f"at {second}"})) for second in range(100))
+    assert 0 < sum(len(tracker.update(one, second)) for second, one in enumerate(snapshots)) <= MAX_NOTICES
+
+
+def test_progress_names_the_phase_and_the_old_tasks_that_serve():
+    preparing = rollout(*OLD, task(2, 1, state=TaskState.PREPARING, ready=False))
+    assert (
+        describe_progress(preparing, "updated") == "0/2 updated, 2 old tasks serving; fetching and unpacking the image"
+    )
+
+
+@pytest.mark.parametrize(
+    ("tasks", "said"),
+    [
+        ((*OLD, task(2, 1, **CRASHED)), "is up: the previous version (1) serves with 2 of 2 tasks."),
+        ((OLD[0], task(2, 2)), "is up: the previous version (1) serves with 1 of 2 tasks, and version 2 with 1."),
+        ((task(2, 1, **CRASHED), task(2, 1)), "is DOWN: its tasks do not stay up."),
+        ((task(2, 1, **CRASHED), task(2, 2)), "may be down: version 2 serves with 1 of 2 tasks."),
+        ((task(2, 1, **CLOSED),), "is DOWN: no task listens on its ports."),
+        ((task(1, 1, **CLOSED), task(2, 1, **STARTING)), "is DOWN: no task is ready."),
+    ],
+)
+def test_availability_counts_only_tasks_that_serve(tasks, said):
+    assert describe_availability(rollout(*tasks)) == f"web {said}"
+
+
+def test_urls_leave_out_default_ports_and_claim_http_only_where_it_is_likely():
+    edge = EdgeSpec(http_port=8000)
+    assert route_url(RouteSpec("a.example", 80), edge) == "https://a.example"
+    assert route_url(RouteSpec("a.example", 80, "/api", TlsMode.OFF), edge) == "http://a.example:8000/api"
+    ports = (
+        ServicePort(8000, 80),
+        ServicePort(443, 8443),
+        ServicePort(5432, 5432),
+        ServicePort(53, 53, Transport.UDP),
+        ServicePort(80, 81, address="::1"),
+    )
+    assert [port_url(port, "h") for port in ports] == [
+        "http://h",
+        "https://h:8443",
+        "h:5432",
+        "h:53/udp",
+        "http://[::1]:81",
+    ]
