@@ -57,6 +57,9 @@ class StackConfigOrSecret:
     """A secret or config declared in a stack. `spec` excludes the data, and is None if it is external.
 
     `path` and `node` locate the declaration. The data is in `text` or `file`, and is left out of the repr.
+
+    A secret that holds a part of an upload has the upload's description in `archive`. Its `stored_payload` is the
+    version in the swarm that already has its data, if any.
     """
 
     kind: StackConfigOrSecretKind
@@ -66,6 +69,8 @@ class StackConfigOrSecret:
     spec: Any = None
     text: str = field(default="", repr=False)
     file: Path | None = None
+    archive: str = ""
+    stored_payload: str = ""
 
 
 def parse_data_declarations(

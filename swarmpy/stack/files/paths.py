@@ -126,8 +126,12 @@ def _absolute_build(node: YamlNode, absolute: PathTransform) -> YamlNode:
 def _absolute_volume(node: YamlNode, absolute: PathTransform) -> YamlNode:
     if isinstance(node.value, dict):
         is_bind = "type" in node.value and node.value["type"].value == "bind"
-        return _map_string_or_key(node, "source", absolute) if is_bind else node
-    return _map_string(node, lambda text: _absolute_source(text, absolute))
+        changed = _map_string_or_key(node, "source", absolute) if is_bind else node
+        source = str(node.value.get("source", node).value)
+    else:
+        changed = _map_string(node, lambda text: _absolute_source(text, absolute))
+        source = str(node.value).partition(":")[0]
+    return changed if changed == node or source.startswith(("/", "~")) else replace(changed, relative_path=source)
 
 
 def _absolute_source(text: str, absolute: PathTransform) -> str:

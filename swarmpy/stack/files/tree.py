@@ -38,12 +38,14 @@ class YamlNode:
 
     `tag` is `OVERRIDE` or `RESET` if the value replaces or removes that of earlier files. `written` is the
     source text of a number or boolean (`1.10`, `0755`), or of a string that other parsers may read as a number.
+    `relative_path` is the source of a bind mount as it was written, if that has been made absolute.
     """
 
     value: Scalar | list[YamlNode] | dict[str, YamlNode]
     place: SourceLocation
     tag: str = ""
     written: str = ""
+    relative_path: str = ""
 
     @property
     def mapping(self) -> dict[str, YamlNode]:

@@ -1,0 +1,269 @@
+"""Reading the file or directory of a bind mount on the client, for an upload. The functions block."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path, PurePath
+from typing import Final, NamedTuple
+
+from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.shipping.git_files import TrackedFiles, find_work_tree
+from swarmpy.units import human_bytes
+
+_PLACEHOLDERS: Final = (".gitkeep", ".gitignore", ".gitattributes", ".dockerignore", ".keep", ".placeholder", ".empty")
+_DATA_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3", ".rdb", ".aof", ".log")
+_DATABASE_MARKERS: Final = ("PG_VERSION", "ibdata1", "WiredTiger")
+_SQLITE_HEADER: Final = b"SQLite format 3\0"
+
+
+class MutableDataError(SwarmError):
+    """A writable mount that may be meant for data, which an upload would make read-only. The message says why."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(Code.INVALID_ARGUMENT, cause)
+
+
+class MountSource(NamedTuple):
+    """The source of a mount. `hidden` has the relative paths below it that other mounts of the service cover."""
+
+    path: Path
+    read_only: bool
+    hidden: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True)
+class SourceFiles:
+    """The files to upload for a mount.
+
+    Attributes:
+        is_tracked: only the files that Git tracks were read.
+        untracked: the paths that were therefore left out, unless Git ignores them.
+        remarks: other ways in which the mount will not work as the user may expect.
+    """
+
+    entries: Sequence[TreeEntry]
+    is_tracked: bool = False
+    untracked: Sequence[str] = ()
+    remarks: Sequence[str] = ()
+
+    @property
+    def is_directory(self) -> bool:
+        return stat.S_ISDIR(self.entries[0].mode)
+
+
+class Project:
+    """The directories that belong to a stack: that of its file, its Git work tree, and the working directory.
+
+    The home directory and those above it never count, so that `~/.ssh` is not uploaded from a stack file in `~`.
+    """
+
+    def __init__(self, directory: Path, working_directory: Path, home: Path, environ: Mapping[str, str]) -> None:
+        self.directory = Path(os.path.normpath(directory))
+        self._environ = environ
+        found = (self.directory, find_work_tree(self.directory) or self.directory, working_directory)
+        self._roots = [one for one in found if not home.is_relative_to(one)]
+
+    def contains(self, path: PurePath) -> bool:
+        return any(path.is_relative_to(root) for root in self._roots)
+
+    def read(self, source: MountSource) -> SourceFiles:
+        """Return the files to upload for a mount.
+
+        Raises:
+            MutableDataError: the mount is writable, and does not look like a part of the project.
+            SwarmError: INVALID_ARGUMENT if the files cannot be uploaded; the message has the cause and the fix.
+        """
+        try:
+            return self._read(source)
+        except OSError as error:
+            raise invalid(f"cannot read {self.display(error.filename or source.path)}: {error.strerror}") from error
+
+    def display(self, path: str | PurePath) -> str:
+        """Return a path as the stack file would name it."""
+        relative = os.path.relpath(path, self.directory)
+        return printable(relative if relative.split("/")[0] in (".", "..") else f"./{relative}")
+
+    def _read(self, source: MountSource) -> SourceFiles:
+        path = source.path
+        self._check_links_to(path)
+        if not path.exists():
+            if source.read_only:
+                raise invalid("it does not exist on this machine either: create it, or correct the path")
+            raise MutableDataError("does not exist on this machine either")
+        if path.is_dir():
+            return self._read_directory(source)
+        entry = _read_entry(*self._checked(_Found("", path, path.stat()), source))
+        if not source.read_only and _is_data(path.name, entry.data):
+            raise MutableDataError("looks like a file that the service changes")
+        return SourceFiles([entry])
+
+    def _read_directory(self, source: MountSource) -> SourceFiles:
+        tracked = self._tracked_files(source)
+        found = [_Found("", source.path, source.path.stat())]
+        for one in _walk(source, tracked):
+            found.append(one)
+            if len(found) > MAX_ENTRIES:
+                raise _limit_error(f"more than {MAX_ENTRIES} files", Counter(one.top for one in found), tracked)
+        if (size_bytes := sum(one.size_bytes for one in found)) > MAX_BYTES:
+            sizes = Counter[str]()
+            for one in found:
+                sizes[one.top] += one.size_bytes
+            raise _limit_error(f"{human_bytes(size_bytes)}, and the limit is {human_bytes(MAX_BYTES)}", sizes, tracked)
+        entries = [_read_entry(*self._checked(one, source)) for one in found]
+        remarks = [] if source.read_only else _check_for_data(entries)
+        remarks += (
+            f"has the link {printable(os.fsdecode(one.path))}, which points outside the mount: mount its target too"
+            for one in entries
+            if stat.S_ISLNK(one.mode)
+            and os.path.normpath(os.path.join(b".", one.path, b"..", one.data)).startswith(b"../")  # noqa: PTH118  # bytes
+        )
+        if tracked is None:
+            return SourceFiles(entries, remarks=remarks)
+        remarks += (
+            f"has the empty submodule {printable(one)}: run `git submodule update --init`"
+            for one in tracked.empty_submodules
+        )
+        untracked = [one for one in tracked.untracked() if not _is_below(one.rstrip("/"), source.hidden)]
+        return SourceFiles(entries, is_tracked=True, untracked=untracked, remarks=remarks)
+
+    def _tracked_files(self, source: MountSource) -> TrackedFiles | None:
+        """Return the files to which a directory is limited, or None to read all of them.
+
+        A read-only directory is sent whole, since it may hold certificates or the output of a build. The project's own
+        directory is not: what Git ignores there is a developer's tools and settings.
+        """
+        path = source.path
+        if source.read_only and not self.directory.is_relative_to(path):
+            return None
+        if not source.read_only and next(path.iterdir(), None) is None:
+            raise MutableDataError("is an empty directory")
+        if find_work_tree(path.resolve()) is None:
+            tracked, cause = None, "is a directory outside any Git repository"
+        else:
+            tracked, cause = TrackedFiles(path, self._environ), "is a directory in which Git tracks no files"
+        if not tracked and not source.read_only:
+            raise MutableDataError(cause)
+        return tracked or None
+
+    def _check_links_to(self, path: Path) -> None:
+        """Refuse a source that a symbolic link takes out of the project. `../shared` is the user's own choice."""
+        base = Path(os.path.commonpath((path, self.directory)))
+        resolved = Path(os.path.realpath(path))
+        if resolved != base.resolve() / path.relative_to(base) and not self._contains_resolved(resolved):
+            raise _link_error(self.display(path), str(resolved))
+
+    def _contains_resolved(self, resolved: Path, *others: Path) -> bool:
+        return any(resolved.is_relative_to(root.resolve()) for root in (*self._roots, *others))
+
+    def _checked(self, found: _Found, source: MountSource) -> tuple[_Found, str]:
+        """Return an entry that may be uploaded, and its target if it is a link."""
+        mode = found.status.st_mode
+        if stat.S_ISLNK(mode):
+            target = str(found.path.readlink())
+            resolved = Path(os.path.realpath(found.path))
+            if not self._contains_resolved(resolved, source.path):
+                raise _link_error(self.display(found.path), target)
+            return found, os.path.relpath(resolved, found.path.parent.resolve()) if target.startswith("/") else target
+        if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
+            kind = "a socket" if stat.S_ISSOCK(mode) else "a named pipe" if stat.S_ISFIFO(mode) else "a device"
+            fix = "remove it, or share it between services through a volume"
+            raise invalid(f"{self.display(found.path)} is {kind}, which cannot be sent: {fix}")
+        if found.size_bytes > MAX_BYTES:
+            size, limit = human_bytes(found.size_bytes), human_bytes(MAX_BYTES)
+            raise invalid(f"it has {size}, and the limit is {limit}: copy it into the image instead")
+        return found, ""
+
+
+class _Found(NamedTuple):
+    relative: str
+    path: Path
+    status: os.stat_result
+
+    @property
+    def top(self) -> str:
+        return self.relative.partition("/")[0]
+
+    @property
+    def size_bytes(self) -> int:
+        return self.status.st_size if stat.S_ISREG(self.status.st_mode) else 0
+
+
+def printable(path: str) -> str:
+    """Return a file name that is safe to print on a terminal."""
+    return path if path.isprintable() else ascii(path)
+
+
+def _walk(source: MountSource, tracked: TrackedFiles | None) -> Iterator[_Found]:
+    """Yield everything below a directory that is to be sent, as it is on disk now. Links are not followed."""
+    pending = [""]
+    while pending:
+        prefix = pending.pop()
+        for path in sorted((source.path / prefix).iterdir()):
+            relative = prefix + path.name
+            if path.name == ".git" or relative in source.hidden or (tracked is not None and relative not in tracked):
+                continue
+            status = path.lstat()
+            yield _Found(relative, path, status)
+            if stat.S_ISDIR(status.st_mode):
+                pending.append(f"{relative}/")
+
+
+def _read_entry(found: _Found, link_target: str) -> TreeEntry:
+    """Read an entry. Of its mode, only what does not depend on the usual umasks is kept: executable, and private."""
+    name, mode = os.fsencode(found.relative), found.status.st_mode
+    if link_target:
+        return TreeEntry(name, stat.S_IFLNK | 0o777, os.fsencode(link_target))
+    if stat.S_ISDIR(mode):
+        return TreeEntry(name, stat.S_IFDIR | 0o755)
+    permissions = (0o755 if mode & stat.S_IXUSR else 0o644) & (0o777 if mode & 0o044 else 0o700)
+    with found.path.open("rb") as file:
+        return TreeEntry(name, stat.S_IFREG | permissions, file.read(MAX_BYTES + 1))
+
+
+def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
+    """Raise MutableDataError if a writable directory holds nothing but data, and return a remark if it holds some."""
+    files = {os.fsdecode(one.path): one.data for one in entries if not stat.S_ISDIR(one.mode)}
+    names = {path: PurePath(path).name for path in files}
+    content = [path for path, name in names.items() if name not in _PLACEHOLDERS and not _is_readme(name)]
+    if not content:
+        tracked = f"only {printable(min(files))}" if files else "no files"
+        raise MutableDataError(f"is a directory in which Git tracks {tracked}")
+    data = [path for path in content if _is_data(names[path], files[path])]
+    if len(data) == len(content) or any(path in _DATABASE_MARKERS for path in data):
+        raise MutableDataError(f"is a directory of files that the service changes, such as {printable(data[0])}")
+    if not data:
+        return []
+    return [f"has {printable(data[0])}, which will be read-only: if the service changes it, move it to a volume"]
+
+
+def _is_readme(name: str) -> bool:
+    return name.lower().partition(".")[0] == "readme"
+
+
+def _is_data(name: str, content: bytes) -> bool:
+    """Return whether a file is plainly one that programs change. A `.db` file with text is a DNS zone."""
+    if name.endswith(".db") and content and b"\0" not in content:
+        return False
+    is_named_so = name.endswith(_DATA_SUFFIXES) or name in ("acme.json", *_DATABASE_MARKERS)
+    return is_named_so or content.startswith(_SQLITE_HEADER)
+
+
+def _is_below(relative: str, directories: Collection[str]) -> bool:
+    return any(f"{relative}/".startswith(f"{one}/") for one in directories)
+
+
+def _link_error(link: str, target: str) -> SwarmError:
+    return invalid(f"a symbolic link takes {link} out of the project, to {printable(target)}: replace it with a copy")
+
+
+def _limit_error(amount: str, shares: Counter[str], tracked: TrackedFiles | None) -> SwarmError:
+    largest = printable(shares.most_common(1)[0][0])
+    fix = "mount only the parts that the service needs, or copy them into the image"
+    if tracked is None:
+        fix += "; without `:ro`, only the files that Git tracks are sent"
+    return invalid(f"it has {amount} (the largest part is {largest}): {fix}")

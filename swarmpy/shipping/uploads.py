@@ -1,0 +1,163 @@
+"""The conversion of bind mounts to uploads: their files become secrets, which the services mount as archives."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import msgspec
+
+from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree
+from swarmpy.errors import SwarmError
+from swarmpy.model.payloads import ARCHIVE_LABEL
+from swarmpy.model.secret import MAX_SECRET_BYTES, SecretSpec
+from swarmpy.model.spec import STACK_LABEL, FileReference, Mount
+from swarmpy.shipping.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
+from swarmpy.shipping.project_files import MountSource, MutableDataError, Project, SourceFiles, printable
+from swarmpy.stack.configs_secrets import SECRET, StackConfigOrSecret
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.order import StackService
+from swarmpy.units import human_bytes
+
+
+@dataclass(frozen=True)
+class Upload:
+    """The files of a mount, and the secrets that hold them. Mounts of the same files share one."""
+
+    name: str
+    files: SourceFiles
+    parts: Sequence[StackConfigOrSecret]
+
+
+class UploadBuilder:
+    """Reads and packs the sources of a stack's mounts. It blocks, and records every problem in `found`."""
+
+    def __init__(self, stack: str, project: Project, services: Iterable[StackService], found: StackDiagnostics) -> None:
+        self._stack, self._project, self._found = stack, project, found
+        mounts = (mount for one in services for mount in one.spec.task.container.mounts)
+        self._volumes = {mount.source.removeprefix(f"{stack}_") for mount in mounts}
+        self._uploads: dict[str, Upload] = {}
+        self._data_volumes: dict[str, str] = {}  # the suggested volume for each source that may be meant for data
+
+    def build(self, binds: Iterable[BindMount]) -> list[tuple[BindMount, Upload]]:
+        """Return the upload of each mount that can have one."""
+        built = []
+        for bind in sorted(binds, key=lambda one: one.mount.read_only):  # a writer's data concerns its readers
+            try:
+                built.append((bind, self._upload(bind)))
+            except MutableDataError as error:
+                self._found.error(bind.node, bind.path, self._data_message(bind, error.message))
+            except SwarmError as error:
+                self._found.error(bind.node, bind.path, f"cannot send {self._written(bind)}: {error.message}")
+        self._check_limits("the stack", list({upload.name: (bind, upload) for bind, upload in built}.values()))
+        for short in dict.fromkeys(bind.service.short for bind, _ in built):
+            self._check_limits("the service", [(bind, upload) for bind, upload in built if bind.service.short == short])
+        return built
+
+    def _upload(self, bind: BindMount) -> Upload:
+        if bind.mount.read_only and bind.source in self._data_volumes:
+            raise MutableDataError("is written through another mount")
+        relative = self._project.display(bind.source)
+        name = archive_name(self._stack, bind, relative)
+        if name not in self._uploads:
+            files = self._project.read(MountSource(Path(bind.source), bind.mount.read_only, bind.hidden))
+            labels, summary = {STACK_LABEL: self._stack, ARCHIVE_LABEL: relative}, _summarize(relative, files)
+            specs = (
+                SecretSpec(name=f"{name}.{part}", labels=labels, data=data)
+                for part, data in pack_tree(files.entries, MAX_SECRET_BYTES).items()
+            )
+            parts = [StackConfigOrSecret(SECRET, one.name, bind.path, bind.node, one, archive=summary) for one in specs]
+            self._uploads[name] = Upload(name, files, parts)
+        return self._uploads[name]
+
+    def _written(self, bind: BindMount) -> str:
+        return printable(bind.relative_source) or self._project.display(bind.source)
+
+    def _data_message(self, bind: BindMount, cause: str) -> str:
+        written, source = self._written(bind), Path(bind.source)
+        volume = self._suggest_volume(bind.source)
+        if source.is_file():
+            directory = f"/var/lib/{volume}"
+            fix = (
+                f"{volume_edit(bind, volume, directory)}, and have the service use {directory}/{printable(source.name)}"
+            )
+        else:
+            fix = volume_edit(bind, volume)
+        message = f"{written} is on no node, and {cause}. To keep data there, write {fix}"
+        if bind.mount.read_only:
+            return message
+        if not source.exists():
+            return f"{message}. To send files, create them and add `:ro`"
+        return f"{message}. If the service only reads it, write {bind.edit(written, read_only=True)}"
+
+    def _suggest_volume(self, source: str) -> str:
+        if source not in self._data_volumes:
+            name = base = slug(self._project.display(source))
+            for number in range(2, len(self._volumes) + 2):
+                name = f"{base}{number}" if name in self._volumes else name
+            self._data_volumes[source] = name
+            self._volumes.add(name)
+        return self._data_volumes[source]
+
+    def _check_limits(self, owner: str, built: Sequence[tuple[BindMount, Upload]]) -> None:
+        """Report at the largest mount if the mounts together exceed a limit."""
+        for measure, limit, describe in (
+            (len, MAX_ENTRIES, "{} files".format),
+            (content_bytes, MAX_BYTES, human_bytes),
+        ):
+            amounts = [measure(upload.files.entries) for _, upload in built]
+            bind = built[amounts.index(max(amounts))][0] if built else None
+            if bind is not None and sum(amounts) > limit and not self._found.has_error_at(bind.path):
+                message = f"{owner} mounts {describe(sum(amounts))} of the project, and the limit is {describe(limit)}"
+                self._found.error(bind.node, bind.path, f"{message}: mount less, or copy the files into the image")
+
+
+def _summarize(relative: str, files: SourceFiles) -> str:
+    if not files.is_directory:
+        return relative
+    count = sum(not stat.S_ISDIR(one.mode) for one in files.entries)
+    return f"{relative} ({count} {'tracked ' if files.is_tracked else ''}file{'' if count == 1 else 's'})"
+
+
+def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool) -> list[str]:
+    """Return how an upload differs from the bind mount that Compose would make."""
+    warnings = list(files.remarks)
+    if is_new and files.is_directory and not bind.mount.read_only:
+        warnings.append(
+            f"is sent and mounted read-only: if the service writes below {bind.target}, mount a volume there"
+        )
+    has_env_file = bind.service.node is not None and "env_file" in bind.service.node.mapping
+    if missing := [printable(one) for one in files.untracked if not (one == ".env" and has_env_file)]:
+        warnings.append(
+            f"is sent without {abbreviate(missing)}, which Git does not track: `git add` or mount what is needed"
+        )
+    return warnings
+
+
+def with_uploads(service: StackService, built: Collection[tuple[BindMount, Upload]]) -> StackService:
+    """Return a service with the archives of its uploads in place of their bind mounts."""
+    uploads = {bind.key: (bind, upload) for bind, upload in built if bind.service.short == service.short}
+    if not uploads:
+        return service
+    container, prefix = service.spec.task.container, "task.container.mounts"
+    source_keys = {field: key for field, key in service.source_keys.items() if not field.startswith(prefix)}
+    mounts, secrets = list[Mount](), list(container.secrets)
+    for number, mount in enumerate(container.mounts):
+        key = service.source_keys[f"{prefix}[{number}]"]
+        if key not in uploads:
+            source_keys |= _renamed(service.source_keys, f"{prefix}[{number}]", f"{prefix}[{len(mounts)}]")
+            mounts.append(mount)
+            continue
+        bind, upload = uploads[key]
+        for part_number, part in enumerate(upload.parts, 1):
+            source_keys[f"task.container.secrets[{len(secrets)}]"] = key
+            secrets.append(FileReference(part.name, bind.target, archive_part=part_number))
+    container = msgspec.structs.replace(container, mounts=tuple(mounts), secrets=tuple(secrets))
+    spec = msgspec.structs.replace(service.spec, task=msgspec.structs.replace(service.spec.task, container=container))
+    return replace(service, spec=spec, source_keys=source_keys)
+
+
+def _renamed(source_keys: Mapping[str, str], old: str, new: str) -> dict[str, str]:
+    return {new + field.removeprefix(old): key for field, key in source_keys.items() if field.startswith(old)}
