@@ -140,7 +140,10 @@ class StatusBoard:
     def _draw(self, lines: list[str]) -> None:
         if lines != self._drawn:
             up = f"\r\x1b[{len(self._drawn)}A" if self._drawn else ""
-            self._out.write(up + "".join(f"\x1b[2K{line}\n" for line in lines) + "\x1b[J")
+            # Erase line by line: tmux copies the screen to its history if all of it is erased at once.
+            spare = len(self._drawn) - len(lines)
+            erase = "\x1b[2K\n" * spare + f"\r\x1b[{spare}A" if spare > 0 else ""
+            self._out.write(up + "".join(f"\x1b[2K{line}\n" for line in lines) + erase)
             self._out.flush()
             self._drawn, self._written_s = lines, self._monotonic()
 

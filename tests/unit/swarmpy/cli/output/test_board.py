@@ -30,7 +30,7 @@ class Screen:
     def lines(self):
         """What remains visible. Each redraw moves the cursor up, and replaces everything from there."""
         lines = []
-        for up, line in re.findall(r"\r\x1b\[(\d+)A|([^\r\n]*)\n", re.sub(r"\x1b\[(2K|J)", "", self.out.getvalue())):
+        for up, line in re.findall(r"\r\x1b\[(\d+)A|([^\r\n]*)\n", self.out.getvalue().replace("\x1b[2K", "")):
             lines = lines[: -int(up)] if up else [*lines, line]
         return lines
 
