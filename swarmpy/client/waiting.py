@@ -58,11 +58,12 @@ async def converge(
     show: Callable[[Progress], None],
     rollback: bool = False,
     patience_s: float = PROGRESS_TIMEOUT_S,
+    until: Callable[[Progress], bool] = lambda progress: False,
     now: float = math.inf,
 ) -> Progress:
     """Wait for the service that a mutation has returned. See `Convergence` and `follow` for the arguments."""
     state = Convergence(service, rollback=rollback, now=now)
-    return await follow(client, state, monitor_s=monitor_s, show=show, patience_s=patience_s)
+    return await follow(client, state, monitor_s=monitor_s, show=show, patience_s=patience_s, until=until)
 
 
 async def follow(
