@@ -132,16 +132,21 @@ ROWS = fields_by_path()
 UNUSED = {"task.limits.generic", "task.reservations.pids"}  # limits and reservations share a struct
 
 
+def without_omitted(spec):
+    """Drop the field that follows from which others are set, and has no flag, key or JSON of its own."""
+    return msgspec.structs.replace(spec, omitted=None)
+
+
 def specs_from_flags():
     for line in COMMAND_LINES:
         values = create.make_context("create", shlex.split(line)).params
         arguments = values.pop("arguments")
-        yield build_spec(FlagValues(values, CREATE_FLAGS), arguments, {}, suffix="1")
+        yield without_omitted(build_spec(FlagValues(values, CREATE_FLAGS), arguments, {}, suffix="1"))
 
 
 def specs_from_stack_file():
     stack = convert(parse(STACK_FILE, "compose.yaml"), "shop", directory=Path(), environ={})
-    return [service.spec for service in stack.services]
+    return [without_omitted(service.spec) for service in stack.services]
 
 
 def test_every_field_has_one_row():

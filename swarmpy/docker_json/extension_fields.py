@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import reduce
+from operator import attrgetter
 from typing import Final, TypeVar
 
 import msgspec
@@ -13,10 +14,13 @@ from swarmpy.docker_json.container_request import parse_isolation
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import INTERNAL_PUBLISH_MODE, Document
 from swarmpy.docker_json.privileges import merge_privileges, privileges_document
+from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.endpoints import AppProtocol, Transport
-from swarmpy.model.spec import EndpointSpec, FileReference, PortSpec, ServiceSpec, UpdateConfig
-from swarmpy.model.spec_fields import fields_of
+from swarmpy.model.service import Service
+from swarmpy.model.spec import EndpointSpec, FileReference, OmittedSettings, PortSpec, ServiceSpec, UpdateConfig
+from swarmpy.model.spec_fields import fields_by_path, fields_of
 from swarmpy.model.states import enum_name
+from swarmpy.model.update_defaults import omitted_paths
 from swarmpy.parsing.ports import deduplicate_ports
 from swarmpy.registry.reference import is_same_reference
 
@@ -24,6 +28,7 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 _PORT_FIELDS: Final = tuple(field.name for field in fields_of(PortSpec) if field.extension)
 _DEFAULT_UPDATE_CONFIG: Final = UpdateConfig()
+_DEFAULTED_PATHS: Final = ("update.order", "update.failure_action", "rollback.order")
 _TCP, _HTTP = enum_name(Transport.TCP), enum_name(AppProtocol.HTTP)
 
 
@@ -61,6 +66,31 @@ def mark_explicit_configs(requested: ServiceSpec, body: JsonObject) -> ServiceSp
         for name, config in (("UpdateConfig", requested.update), ("RollbackConfig", requested.rollback))
     )
     return replace(requested, update=update, rollback=rollback)
+
+
+def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Service | None = None) -> ServiceSpec:
+    """Record which update settings a client leaves to the swarm, in a new service or an update of `service`.
+
+    Docker's clients send back what they were shown. So a safe default that is echoed stays a default, and a config that
+    `without_defaults` has hidden stays as it was.
+    """
+    was_omitted = omitted_paths(service.spec) if service else ()
+    omitted = {}
+    for path in _DEFAULTED_PATHS:
+        config, _, name = path.partition(".")
+        is_sent = bool(body.get_object(fields_by_path()[config].json).get_str(fields_by_path()[path].json))
+        is_omitted = not is_sent
+        if service is not None and is_sent:
+            value = attrgetter(path)
+            is_omitted = value(requested) == value(service.effective_spec) != value(service.spec)
+            requested = with_fields(requested, service.spec, (path,)) if is_omitted else requested
+        elif service is not None and getattr(service.spec, config) == _DEFAULT_UPDATE_CONFIG:
+            is_omitted = path in was_omitted
+        omitted[f"{config}_{name}"] = is_omitted
+    before = service.spec.omitted if service else None
+    if before is None and not any(omitted.values()):
+        return requested
+    return replace(requested, omitted=replace(before or OmittedSettings(), **omitted))
 
 
 def without_defaults(document: Document, spec: ServiceSpec) -> Document:

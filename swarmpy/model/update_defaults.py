@@ -16,24 +16,37 @@ from swarmpy.model.states import FailureAction, MountType, UpdateOrder
 
 
 def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec with the safe value of each omitted setting.
-
-    A setting that differs from Docker's default stays, even if `omitted` names it.
-    """
-    omitted = spec.omitted
-    if omitted is None or spec.mode.kind.is_job:
+    """Return the spec with the safe value of each omitted setting."""
+    if spec.omitted is None or spec.mode.kind.is_job:
         return spec
-    update, rollback, is_stateless = spec.update, spec.rollback, _is_stateless(spec)
-    # Another program's newer version may have migrated its files, which the older one would then misread.
-    may_roll_back = is_stateless or omitted.is_image_built
-    if omitted.update_failure_action and update.failure_action is FailureAction.PAUSE and may_roll_back:
+    update, rollback = spec.update, spec.rollback
+    omitted, is_stateless = omitted_paths(spec), _is_stateless(spec)
+    # A third party's newer version may have migrated its files, which the older one would then misread.
+    if "update.failure_action" in omitted and (is_stateless or spec.omitted.is_image_built):
         update = replace(update, failure_action=FailureAction.ROLLBACK)
     # A service without clients may be a scheduler, which must not run twice.
     if is_stateless and _has_entry_point(spec) and not _occupies_node_ports(spec):
-        update = replace(update, order=UpdateOrder.START_FIRST) if omitted.update_order else update
-        if omitted.rollback_order and update.order is UpdateOrder.START_FIRST:
-            rollback = replace(rollback, order=UpdateOrder.START_FIRST)
+        if "update.order" in omitted:
+            update = replace(update, order=UpdateOrder.START_FIRST)
+        if "rollback.order" in omitted:  # a service that must not overlap in an update must not in a rollback either
+            rollback = replace(rollback, order=update.order)
     return replace(spec, update=update, rollback=rollback)
+
+
+def omitted_paths(spec: ServiceSpec) -> list[str]:
+    """Return the dotted paths of the settings that a spec leaves to the swarm.
+
+    A setting that differs from Docker's default is explicit, even if `omitted` names it.
+    """
+    if (omitted := spec.omitted) is None:
+        return []
+    update, rollback = spec.update, spec.rollback
+    is_omitted = {
+        "update.order": omitted.update_order and update.order is UpdateOrder.STOP_FIRST,
+        "update.failure_action": omitted.update_failure_action and update.failure_action is FailureAction.PAUSE,
+        "rollback.order": omitted.rollback_order and rollback.order is UpdateOrder.STOP_FIRST,
+    }
+    return [path for path, found in is_omitted.items() if found]
 
 
 def _is_stateless(spec: ServiceSpec) -> bool:

@@ -21,6 +21,7 @@ from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, NetworkAttachm
 from swarmpy.model.spec_fields import Sensitivity, fields_by_path
 from swarmpy.model.states import enum_name
 from swarmpy.model.template import target_ports, task_template
+from swarmpy.model.update_defaults import omitted_paths
 from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import format_port, protocol_name
 from swarmpy.parsing.release import format_settings
@@ -32,7 +33,8 @@ _ENV: Final = "task.container.env"
 _MOUNTS: Final = "task.container.mounts"
 _COMMANDS: Final = ("task.container.command", "task.container.args", "release.before_update.command")
 _BACKUP_COMMANDS: Final = {"backup.dump": "backup.dump_command", "backup.restore": "backup.restore_command"}
-_INTERNAL_FIELDS: Final = ("name", "task.force_update")
+_INTERNAL_FIELDS: Final = ("name", "task.force_update", "omitted")
+_DEFAULT: Final = "(default)"
 
 
 class ComposeKeyChange(NamedTuple):
@@ -59,6 +61,9 @@ def diff_specs(
     """
     before, after = (dict(_flatten(spec, "", networks)) for spec in (old, new))
     plain_before, plain_after = (dict(_flatten(normalize_spec(spec), "", networks)) for spec in (old, new))
+    if old.omitted is not None and new.omitted is not None:
+        for values, spec in ((before, old), (plain_before, old), (after, new), (plain_after, new)):
+            values.update(dict.fromkeys(omitted_paths(spec), (_DEFAULT,)))
     found = []
     for field in dict.fromkeys((*before, *after)):
         had, has = before.get(field, ()), after.get(field, ())

@@ -23,7 +23,12 @@ IMAGE_LABEL: Final = "com.docker.stack.image"
 
 
 def are_equivalent(one: ServiceSpec, other: ServiceSpec) -> bool:
-    """Return whether two specs are equal after normalization."""
+    """Return whether two specs are equal after normalization.
+
+    A spec without `omitted` comes from an older client or swarm, and that alone is no reason to update it.
+    """
+    if one.omitted is None or other.omitted is None:
+        one, other = replace(one, omitted=None), replace(other, omitted=None)
     return one == other or normalize_spec(one) == normalize_spec(other)
 
 

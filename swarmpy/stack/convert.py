@@ -58,7 +58,7 @@ from swarmpy.stack.service.extensions import (
     parse_release,
     parse_routes,
 )
-from swarmpy.stack.service.mode import force_stop_first, parse_service_mode
+from swarmpy.stack.service.mode import force_stop_first, omitted_settings, parse_service_mode
 from swarmpy.stack.service.ports import check_port_conflicts, parse_ports
 from swarmpy.stack.service.shorthands import RESTART_CONDITIONS, expand_shorthands
 from swarmpy.stack.service.volumes import parse_stack_volumes
@@ -266,6 +266,7 @@ def _convert_service(
         release=parse_release(keys, path, source_keys, diagnostics),
         autoscaling=parse_autoscaling(keys, path, diagnostics),
         backup=parse_backup(keys, path, diagnostics),
+        omitted=omitted_settings(keys),
     )
     spec = force_stop_first(spec, deploy, f"{path}.deploy", diagnostics)
     _check_spec(spec, node, path, source_keys, diagnostics)

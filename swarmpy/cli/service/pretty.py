@@ -66,8 +66,8 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
         yield _line("Members", waiting)
     yield from _placement_lines(service)
     if not spec.mode.kind.is_job:
-        yield from _rollout_lines("UpdateConfig", spec.update)
-        yield from _rollout_lines("RollbackConfig", spec.rollback)
+        yield from _rollout_lines("UpdateConfig", service.update_policy)
+        yield from _rollout_lines("RollbackConfig", service.rollback_policy)
         yield from _release_lines(spec.release)
     yield from _container_lines(
         "Process" if spec.task.runtime is Runtime.PROCESS else "ContainerSpec", spec.task.container

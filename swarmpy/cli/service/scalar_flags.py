@@ -16,6 +16,7 @@ from swarmpy.model.spec import (
     ContainerSpec,
     Healthcheck,
     LogDriver,
+    OmittedSettings,
     Placement,
     PortSpec,
     Resources,
@@ -61,16 +62,20 @@ def _probe_flags() -> tuple[Flag, ...]:
 
 def _rollout_flags(kind: str) -> tuple[Flag, ...]:
     actions = "pause|continue|rollback" if kind == "update" else "pause|continue"
+    action, order = "pause", "the update's order with safe defaults, or else stop-first"
+    if kind == "update":
+        action = "rollback with safe defaults and no writable mount, or else pause"
+        order = "start-first with safe defaults, a route or ingress port and no writable mount, or else stop-first"
     return (
         Flag(f"{kind}-delay", "DURATION", f"Delay between task {kind}s (default: 0s)"),
-        Flag(f"{kind}-failure-action", actions, f"Action on {kind} failure (default: pause)"),
+        Flag(f"{kind}-failure-action", actions, f"Action on {kind} failure (default: {action})"),
         Flag(
             f"{kind}-max-failure-ratio",
             "RATIO",
             f"Failure ratio to tolerate during the {kind}, from 0 to 1 (default: 0)",
         ),
         Flag(f"{kind}-monitor", "DURATION", f"Time to monitor each task for failure after its {kind} (default: 5s)"),
-        Flag(f"{kind}-order", "start-first|stop-first", f"Order of operations during the {kind} (default: stop-first)"),
+        Flag(f"{kind}-order", "start-first|stop-first", f"Order of operations during the {kind} (default: {order})"),
         Flag(f"{kind}-parallelism", "NUMBER", f"Maximum number of simultaneous task {kind}s, 0 for all (default: 1)"),
     )
 
@@ -139,6 +144,7 @@ def apply_scalar_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
         mode=apply_mode_flags(spec.mode, flags),
         update=_apply_rollout_flags(spec.update, flags, "update"),
         rollback=_apply_rollout_flags(spec.rollback, flags, "rollback"),
+        omitted=spec.omitted and _without_given(spec.omitted, flags),
         endpoint=_replace_given(spec.endpoint, mode=flags.choice("endpoint-mode", EndpointMode)),
     )
 
@@ -205,6 +211,15 @@ def _apply_placement_flags(placement: Placement, flags: FlagValues) -> Placement
         max_replicas=flags.number("replicas-max-per-node"),
         strategy=flags.choice("placement-strategy", PlacementStrategy),
         volume_affinity=flags.choice("volume-affinity", VolumeAffinity),
+    )
+
+
+def _without_given(omitted: OmittedSettings, flags: FlagValues) -> OmittedSettings:
+    return OmittedSettings(
+        update_order=omitted.update_order and not flags.any("update-order"),
+        update_failure_action=omitted.update_failure_action and not flags.any("update-failure-action"),
+        rollback_order=omitted.rollback_order and not flags.any("rollback-order"),
+        is_image_built=omitted.is_image_built,
     )
 
 

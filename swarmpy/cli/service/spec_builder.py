@@ -18,7 +18,7 @@ from swarmpy.cli.service.policy_flags import (
     apply_route_flags,
 )
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec import ContainerSpec, OmittedSettings, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 from swarmpy.parsing.images import generate_service_name
 from swarmpy.parsing.pairs import merge_env, parse_env, read_env_file
@@ -43,7 +43,7 @@ def build_spec(
     else:
         task = TaskSpec(container=ContainerSpec(image=arguments[0], args=arguments[1:]))
     name = flags.text("name") or generate_service_name(arguments[0], suffix)
-    spec = _with_env_files(ServiceSpec(name=name, task=task, mode=mode), flags, environ)
+    spec = _with_env_files(ServiceSpec(name=name, task=task, mode=mode, omitted=OmittedSettings()), flags, environ)
     return _apply_common_flags(apply_list_flags(spec, flags, environ), flags)
 
 

@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from swarmpy.cli.session import Session
+from swarmpy.model.states import Defaults
 
 if TYPE_CHECKING:
     from swarmpy.adoption.plan import ExistingObjects, SwarmMigrationPlan
@@ -47,6 +48,8 @@ def adopt(session: Session, host: str, dry_run: bool, with_volumes: bool) -> Non
         existing = await _fetch_existing(client)
         adoption = plan_adoption(await read_swarm(host), existing, with_volumes=with_volumes)
         if not dry_run:
+            if adoption.services and not existing.services:
+                await _keep_docker_defaults(session, client)
             await _apply_plan(session, client, adoption)
         return adoption
 
@@ -68,6 +71,14 @@ async def _fetch_existing(client: Client) -> ExistingObjects:
         services={one.service.name for one in await client.services.list()},
         nodes={node.name: node.spec.labels for node in await client.nodes.list()},
     )
+
+
+async def _keep_docker_defaults(session: Session, client: Client) -> None:
+    """Give a swarm that starts with Docker's services the defaults that their stack files were written for."""
+    cluster = (await client.cluster.get()).cluster
+    if cluster.spec.has_safe_defaults:
+        await client.cluster.update(cluster, msgspec.structs.replace(cluster.spec, defaults=Defaults.DOCKER))
+        session.echo("Keeping Docker's defaults; for the safe ones, run `swarmpy swarm update --defaults safe`")
 
 
 async def _apply_plan(session: Session, client: Client, adoption: SwarmMigrationPlan) -> None:

@@ -230,6 +230,7 @@ def _swarm_lines(cluster: ClusterInfo, nodes: list[Node]) -> Iterator[str]:
     if spec.mesh is not None:
         yield f"  Mesh: {cluster.cluster.mesh_status.phase}, {spec.mesh.address_range}, {spec.mesh.port}/udp"
     yield f"  Heartbeat: {spec.heartbeat_period_s:g}s"
+    yield f"  Defaults: {'safe' if spec.has_safe_defaults else 'docker'}"
     yield f"  Task History Limit: {spec.task_history_limit}"
     yield f"  Log Retention: {spec.logs.retention_s / 86400:g}d, {units.human_bytes(spec.logs.budget_bytes)} per node"
     if spec.logs.default_driver.name:

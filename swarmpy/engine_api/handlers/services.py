@@ -13,6 +13,7 @@ from aiohttp import web
 from swarmpy.client.service_results import ServiceStatus, ServiceWriteResult
 from swarmpy.docker_json.extension_fields import (
     mark_explicit_configs,
+    mark_omitted_settings,
     preserve_extension_fields,
     published_ports,
     to_docker_spec,
@@ -115,7 +116,7 @@ async def inspect(call: ApiCall) -> web.Response:
 
 async def create(call: ApiCall) -> web.Response:
     body = await call.body()
-    spec = mark_explicit_configs(parse_service_request(body), body)
+    spec = mark_explicit_configs(mark_omitted_settings(parse_service_request(body), body), body)
     if not spec.name:
         spec = msgspec.structs.replace(
             spec, name=generate_service_name(spec.task.container.image, secrets.token_hex(3))
@@ -145,9 +146,10 @@ async def update(call: ApiCall) -> web.Response:
         return json_response({"Warnings": list(written.warnings) or None})
     body = await call.body()
     if call.profile is SocketAccessProfile.FULL:
-        spec = preserve_extension_fields(mark_explicit_configs(parse_service_request(body), body), service.spec, body)
-    elif (restricted := restricted_update(body, service.spec)) is not None:
-        spec = restricted
+        requested = mark_omitted_settings(parse_service_request(body), body, service)
+        spec = preserve_extension_fields(mark_explicit_configs(requested, body), service.spec, body)
+    elif (restricted := restricted_update(body, service.effective_spec)) is not None:
+        spec = with_allowed_changes(service.spec, restricted)
     else:
         raise ApiError(403, _RESTRICTED_UPDATE_MESSAGE)
     if spec.name != service.name:

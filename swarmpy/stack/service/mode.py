@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.model.spec import Schedule, ServiceMode, ServiceSpec, UpdateConfig, with_replicas
+from swarmpy.model.spec import OmittedSettings, Schedule, ServiceMode, ServiceSpec, UpdateConfig, with_replicas
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
 from swarmpy.parsing.normalization import exclusive_port
 from swarmpy.stack import values
@@ -24,6 +24,22 @@ def parse_service_mode(keys: Keys, path: str, diagnostics: StackDiagnostics) -> 
         max_concurrent=diagnostics.read(extension, "max_concurrent", f"{path}.x-swarmpy", values.integer()),
         schedule=_parse_schedule(extension, f"{path}.x-swarmpy", diagnostics),
     )
+
+
+def omitted_settings(keys: Keys) -> OmittedSettings:
+    """Return the update settings that a service leaves to the swarm's defaults."""
+    deploy = child_mapping(keys, "deploy")
+    update, rollback = child_mapping(deploy, "update_config"), child_mapping(deploy, "rollback_config")
+    return OmittedSettings(
+        update_order=not _is_set(update, "order"),
+        update_failure_action=not _is_set(update, "failure_action"),
+        rollback_order=not _is_set(rollback, "order"),
+        is_image_built=_is_set(keys, "build"),
+    )
+
+
+def _is_set(keys: Keys, name: str) -> bool:
+    return name in keys and keys[name].value not in (None, "")
 
 
 def force_stop_first(spec: ServiceSpec, deploy: Keys, path: str, diagnostics: StackDiagnostics) -> ServiceSpec:

@@ -17,6 +17,7 @@ from swarmpy.model.spec import (
     EndpointSpec,
     Healthcheck,
     LogDriver,
+    OmittedSettings,
     Placement,
     PortSpec,
     Resources,
@@ -148,6 +149,7 @@ def test_every_key_maps_to_its_field(tmp_path: Path) -> None:
             order=UpdateOrder.START_FIRST,
         ),
         rollback=UpdateConfig(order=UpdateOrder.START_FIRST),
+        omitted=OmittedSettings(update_order=False, update_failure_action=False, rollback_order=False),
         endpoint=EndpointSpec(
             ports=(
                 PortSpec(target=8000, published=8080),
