@@ -149,6 +149,8 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
                 f"{cause} (restarted {task.restarts} times in a row)" if task.restarts > 1 else cause, fix
             )
         return IssueAdvice(f"{cause} (the restart policy does not replace it)", f"{fix}; then run {restart}")
+    if task.serves_no_port:
+        return for_closed_ports(service, task)
     if task.is_endpoint:  # a crash loop, but the task history limit has removed the failed task
         cause = f"task {_task_name(service, task)} was restarted {task.restarts} times in a row"
         return IssueAdvice(cause, "`swarmpy events --since 10m` shows why its tasks stopped")
@@ -274,10 +276,10 @@ def for_data_left_behind(service: Service, claims: Sequence[VolumeClaim]) -> Iss
 
 
 def for_closed_ports(service: Service, task: Task) -> IssueAdvice:
-    ports = ", ".join(map(str, task.closed_ports))
     return IssueAdvice(
-        f"task {_task_name(service, task)} is running, but nothing listens on port {_quote(ports)}",
-        "publish the port that the program listens on, and make it listen on all addresses, not only 127.0.0.1",
+        f"task {_task_name(service, task)} is running, but {_quote(task.port_problem)}",
+        "publish the port that the program listens on, and make it listen on all addresses, not only 127.0.0.1; "
+        "if it needs no port, remove the port from the service",
     )
 
 

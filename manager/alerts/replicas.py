@@ -57,6 +57,7 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
     mode, replicas, running = service.spec.mode, service.desired_replicas, TaskState.RUNNING
     # `Task.is_endpoint`, inlined: for a healthy cluster, this loop is most of the work.
     serving = [t for t in tasks if t.ready and t.state is running is t.desired_state and t.node_id not in down]
+    serving = [task for task in serving if not (task.closed_ports and task.serves_no_port)]
     if service.release.unpromoted_versions or service.release.min_serving_version:
         serving = [task for task in serving if not is_withheld(service, task)]
     stable = {t.slot or t.pinned_to for t in serving if not (t.restarts and _is_in_crash_loop(t, now))}
@@ -97,6 +98,8 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
         return StuckSlot(task, crashed, task.attempts_since if task.attempts == task.restarts else 0.0)
     if task.restarts and not task.ready and (unhealthy := _unhealthy_predecessor(task, history)):
         return StuckSlot(task, unhealthy, task.attempts_since)
+    if task.serves_no_port:
+        return StuckSlot(task, None, task.created_at) if is_overdue else None
     if task.ready_since and not task.state.is_stopped:  # it was ready, and the row does not show when that ended
         return StuckSlot(task, None, 0.0)
     if is_overdue or (task.pending_reason and not task.node_id):

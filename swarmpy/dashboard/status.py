@@ -150,6 +150,8 @@ def task_badge(mirror: ClusterMirror, task: Task) -> Badge:
     if not task.is_wanted:
         return Badge(BadgeColor.IDLE, "Stopping")
     if task.state is TaskState.RUNNING:
+        if task.serves_no_port:
+            return Badge(BadgeColor.BAD, "Not listening")
         return Badge(BadgeColor.GOOD, label) if task.ready else Badge(BadgeColor.WARN, "Not ready")
     if task.desired_state is TaskState.READY:
         return Badge(BadgeColor.WARN, "Restarting") if task.restarts else Badge(BadgeColor.BUSY, "Waiting")

@@ -11,6 +11,7 @@ from swarmpy.model.network import NetworkAddress
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import version_id
 from swarmpy.model.states import TaskState
+from swarmpy.reasons import Reason
 
 MAX_STATUS_TEXT_LENGTH: Final = 2000
 """The maximum length of each status text, in characters."""
@@ -28,8 +29,9 @@ class TaskStatus(Model, frozen=True):
     means that the task may receive connections. Otherwise `not_ready_reason` holds a check's output or the error that
     the node is retrying. A REJECTED task has one if the node gave up on an error that may be transient.
 
-    `closed_ports` are the target ports on which the task has not listened yet. Only a task without a health or
-    readiness check has any.
+    `closed_ports` are the target ports on which the task has not listened yet. A task with a health or readiness check
+    has them only while it is ready. If its program listens elsewhere, `reason` is LISTENS_ELSEWHERE, and `message` says
+    where.
 
     `reason` is the `Reason` value for `error` or `not_ready_reason`, if one applies. `oom_kills` counts the task's
     processes that the kernel has killed for lack of memory.
@@ -221,14 +223,25 @@ class Task(Model, frozen=True):
         return any(port.transport is Transport.TCP for port in ports) and ports.issubset(self.closed_ports)
 
     @property
-    def port_warning(self) -> str:
-        """The warning for a task that became ready without listening on all its target ports; otherwise empty."""
+    def port_problem(self) -> str:
+        """The ports of a task that became ready without listening on them, and where it listens; usually empty."""
         if not self.is_endpoint or not self.closed_ports:
             return ""
         shown = ", ".join(map(str, self.closed_ports[:_MAX_PORTS_SHOWN]))
         hidden = len(self.closed_ports) - _MAX_PORTS_SHOWN
         noun = "port" if len(self.closed_ports) == 1 else "ports"
-        return f"warning: nothing listens on {noun} {shown}" + (f" and {hidden} more" if hidden > 0 else "")
+        elsewhere = f"; {self.message}" if self.status_reason == Reason.LISTENS_ELSEWHERE else ""
+        return f"nothing listens on {noun} {shown}" + (f" and {hidden} more" if hidden > 0 else "") + elsewhere
+
+    @property
+    def port_warning(self) -> str:
+        """`port_problem` as a warning."""
+        return self.port_problem and f"warning: {self.port_problem}"
+
+    @property
+    def readiness_problem(self) -> str:
+        """Why the task does not serve all of its ports yet, as far as that is known."""
+        return self.not_ready_reason or self.pending_reason or self.port_problem
 
     @property
     def warning(self) -> str:

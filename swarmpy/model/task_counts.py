@@ -29,7 +29,7 @@ def count_tasks(
 ) -> TaskCounts:
     """Count a service's tasks; for a job, only those of its latest run.
 
-    `ready` counts the tasks that get traffic, so not the set of a blue-green release that is on standby.
+    `ready` counts the tasks that get traffic: neither a blue-green set on standby, nor tasks that serve no port.
     """
     running = ready = 0
     pinned: set[str] = set()
@@ -42,7 +42,7 @@ def count_tasks(
             node = get_node(task.node_id)
             if node is None or node.state is not NodeState.DOWN:  # tasks on a down node keep a stale RUNNING state
                 running += 1
-                ready += task.ready and not is_withheld(service, task)
+                ready += task.ready and not is_withheld(service, task) and not task.serves_no_port
         if task.pinned_to and task.is_wanted:
             pinned.add(task.pinned_to)
         if task.iteration and task.state is TaskState.COMPLETE:

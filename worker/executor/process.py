@@ -32,7 +32,7 @@ from swarmpy.worker.health.probe import ProbeResult, timeout_result
 from swarmpy.worker.health.probers import probe
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.store import LogStore, TaskLog
-from swarmpy.worker.machine.listening_ports import listeners, ports_in_session
+from swarmpy.worker.machine.listening_ports import listeners, listeners_in_session, ports_in_session
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.network.attachment import Attachment
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
@@ -189,7 +189,12 @@ class ProcessExecutor:
             check_ports = result.passed
         if not check_ports or has_own_network(assignment):
             return result
+        if check.explain and (leader := await self._leader_pid(assignment.id)):
+            result = replace(result, listeners=await asyncio.to_thread(listeners_in_session, leader))
         return replace(result, ports=await self._detect_actual_ports(assignment.id, host_ports))
+
+    async def _leader_pid(self, task_id: str) -> int:
+        return next((row.pid for row in await self._connection.host.tasks() if row.id == task_id), 0)
 
     async def _detect_actual_ports(self, task_id: str, assigned: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
         """Return corrected host ports if the program ignores `PORT` and listens on its target ports, otherwise ().
@@ -198,9 +203,7 @@ class ProcessExecutor:
         """
         targets = {p.target for p in assigned if p.transport is Transport.TCP and not p.address and p.port != p.target}
         sockets = listeners(targets) if targets else {}
-        leader = (
-            next((row.pid for row in await self._connection.host.tasks() if row.id == task_id), 0) if sockets else 0
-        )
+        leader = await self._leader_pid(task_id) if sockets else 0
         actual = await asyncio.to_thread(ports_in_session, leader, sockets) if leader else frozenset()
         if not actual:
             return ()

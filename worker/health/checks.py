@@ -32,7 +32,8 @@ class HealthCheckConfig:
     """A parsed check and its timing, in seconds.
 
     `argv` is for COMMAND and SHELL checks, `ports` (host ports with their targets) for TCP and HTTP, and `path` for
-    HTTP. An `inferred` check replaces a missing one and is scheduled by `port_wait`.
+    HTTP. An `inferred` check replaces a missing one and is scheduled by `port_wait`. With `explain`, a failed
+    port probe also lists the task's listeners.
     """
 
     kind: HealthCheckKind
@@ -45,16 +46,18 @@ class HealthCheckConfig:
     start_period_s: float = DEFAULT_HEALTHCHECK.start_period_s
     start_interval_s: float = DEFAULT_HEALTHCHECK.start_interval_s
     inferred: bool = False
+    explain: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class TaskHealthChecks:
     """A task's checks. `health` must pass before RUNNING, and stops the task if it fails. `readiness` only affects
-    routing.
+    routing. `ports` finds the TCP ports without a listener in a task whose own checks decide its readiness.
     """
 
     health: HealthCheckConfig | None = None
     readiness: HealthCheckConfig | None = None
+    ports: HealthCheckConfig | None = None
 
 
 def build_health_plan(
@@ -82,9 +85,15 @@ def build_health_plan(
         "readiness check",
         any_port=any_port,
     )
-    if readiness is None and health is None and host_ports:
-        readiness = HealthCheckConfig(HealthCheckKind.TCP, ports=host_ports, timeout_s=2.0, inferred=True)
-    return TaskHealthChecks(health, readiness)
+    if readiness is None and health is None:
+        return TaskHealthChecks(readiness=_port_check(host_ports))
+    checked = {port.target for check in (health, readiness) if check is not None for port in check.ports}
+    others = tuple(port for port in host_ports if port.transport is Transport.TCP and port.target not in checked)
+    return TaskHealthChecks(health, readiness, _port_check(others))
+
+
+def _port_check(ports: tuple[HostPort, ...]) -> HealthCheckConfig | None:
+    return HealthCheckConfig(HealthCheckKind.TCP, ports=ports, timeout_s=2.0, inferred=True) if ports else None
 
 
 def with_host_ports(check: HealthCheckConfig, host_ports: Iterable[HostPort]) -> HealthCheckConfig:

@@ -21,13 +21,16 @@ STARTING_INTERVAL_S: Final = 0.250
 READY_INTERVAL_S: Final = 1.0
 _PORTS_PER_INTERVAL: Final = 32
 
+FIRST_EXPLANATION_S: Final = 1.0
+_MAX_EXPLANATION_INTERVAL_S: Final = 60.0
+
 
 class ListeningPortTracker:
     """Tracks which target ports of one task have had no listener yet. Times are monotonic seconds.
 
-    The task becomes ready, and stays ready, once every port has a listener or has been waited for long enough. Closed
-    ports are probed for as long as the task runs. An open port is never probed again, because that would fill the
-    task's log with empty connections.
+    The task becomes ready, and stays ready, once every port has a listener or has been waited for long enough, and any
+    probation is over. Closed ports are probed for as long as the task runs. An open port is never probed again, because
+    that would fill the task's log with empty connections.
     """
 
     def __init__(self, ports: Iterable[TargetPort], closed: Iterable[TargetPort], now_s: float, *, ready: bool) -> None:
@@ -40,6 +43,7 @@ class ListeningPortTracker:
         self._started_s = now_s
         self._serving_since_s = math.inf
         self._interval_s = FIRST_INTERVAL_S
+        self._explain_at_s = now_s + FIRST_EXPLANATION_S
         self.closed = tuple(closed)
         self.ready = ready
 
@@ -52,7 +56,16 @@ class ListeningPortTracker:
         self.closed = tuple(port for port in self.closed if port not in listening)
         if not self._tcp_ports or self._tcp_ports.difference(self.closed):
             self._serving_since_s = min(self._serving_since_s, now_s)
-        self.ready = self.ready or now_s >= self._deadline_s(history)
+        is_serving = self._serving_since_s <= now_s
+        in_probation = is_serving and history is not None and now_s < self._serving_since_s + history.probation_s
+        self.ready = self.ready or (now_s >= self._deadline_s(history) and not in_probation)
+
+    def take_explanation_turn(self, now_s: float) -> bool:
+        """Return whether the next probe should also find out where the program listens, which costs more."""
+        if now_s < self._explain_at_s:
+            return False
+        self._explain_at_s = now_s + min((now_s - self._started_s) / 4, _MAX_EXPLANATION_INTERVAL_S)
+        return True
 
     def next_delay_s(self) -> float:
         """Return the pause before the next probe. It grows with time, and with the size of a port range."""

@@ -14,6 +14,7 @@ from typing import Final
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.worker.health.checks import HealthCheckConfig
+from swarmpy.worker.machine.listening_ports import Listener
 
 TIMED_OUT: Final = -1
 """The exit code of a check that timed out."""
@@ -33,7 +34,8 @@ class ProbeResult:
     """The result of one probe. `output` explains a failure to users, and `listening` has the ports found open.
 
     `exit_code` follows Docker: a command's own code, 0 or 1 for other probes, and -1 for a timeout. `ports` is set only
-    if the task turned out to listen on other host ports than it was given.
+    if the task turned out to listen on other host ports than it was given. `refused` has the TCP ports that certainly
+    have no listener, and `listeners` the task's own, if the probe was to explain a failure.
     """
 
     passed: bool
@@ -41,6 +43,8 @@ class ProbeResult:
     listening: frozenset[TargetPort] = frozenset()
     code: int | None = None
     ports: tuple[HostPort, ...] = ()
+    refused: frozenset[TargetPort] = frozenset()
+    listeners: tuple[Listener, ...] = ()
 
     @property
     def exit_code(self) -> int:

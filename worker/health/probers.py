@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import ProbeResult
-from swarmpy.worker.machine.listening_ports import datagram_ports
+from swarmpy.worker.machine.listening_ports import datagram_ports, tcp_listeners
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.transient_errors import SHORTAGE_ERRNOS
 
@@ -39,10 +39,11 @@ async def probe_ports(check: HealthCheckConfig, address: str, netns: str = "") -
 
     Args:
         address: the address for ports that do not have their own.
-        netns: the path of the network namespace in which to look for UDP sockets; "" is the current one.
+        netns: the path of the network namespace in which to look for sockets; "" is the current one.
     """
     ports = [port for port in check.ports if port.transport is Transport.TCP]
     missing: dict[HostPort, str] = {}
+    refused: set[TargetPort] = set()
     for start in range(0, len(ports), _MAX_CONNECTS):
         async with asyncio.TaskGroup() as group:
             attempts = {
@@ -55,12 +56,16 @@ async def probe_ports(check: HealthCheckConfig, address: str, netns: str = "") -
                 missing[port] = f"no connection within {check.timeout_s:g} s"
             elif error is not None:
                 missing[port] = _describe_connect_error(port, error)
+            if isinstance(error, ConnectionRefusedError):
+                refused.add(port.target_port)
     if len(ports) < len(check.ports):
         bound_ports = await asyncio.to_thread(open_in, Path(netns) if netns else None, datagram_ports)
         udp_ports = (port for port in check.ports if port.transport is Transport.UDP)
         missing |= {port: _not_listening_message(port) for port in udp_ports if port.port not in bound_ports}
     listening = frozenset(port.target_port for port in check.ports if port not in missing)
-    return ProbeResult(not missing, next(iter(missing.values()), ""), listening)
+    found = await asyncio.to_thread(open_in, Path(netns), tcp_listeners) if missing and check.explain and netns else []
+    output = next(iter(missing.values()), "")
+    return ProbeResult(not missing, output, listening, refused=frozenset(refused), listeners=tuple(found))
 
 
 async def _connect(address: str, port: int, timeout_s: float) -> OSError | None:

@@ -7,7 +7,7 @@ import socket
 import struct
 from collections.abc import Collection, Mapping, Set
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from swarmpy.linux import proc
 from swarmpy.worker.machine.netfilter.attributes import NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, messages
@@ -20,9 +20,28 @@ _HEADER: Final = struct.Struct("=IHHII")
 _REQUEST: Final = struct.Struct("=BBBxI48x")  # inet_diag_req_v2: family, protocol, extensions, states, any socket
 _PORT: Final = struct.Struct("!H")
 _INODE: Final = struct.Struct("=I")
-_PORT_AT, _INODE_AT = 4, 68  # in inet_diag_msg
+_PORT_AT, _ADDRESS_AT, _INODE_AT = 4, 8, 68  # in inet_diag_msg
 _READ_BYTES: Final = 1 << 18
 _UNCONNECTED: Final = "07"
+
+
+class Listener(NamedTuple):
+    """A listening TCP socket."""
+
+    address: str
+    port: int
+    inode: int
+
+
+def tcp_listeners() -> list[Listener]:
+    """Return the listening TCP sockets in this thread's network namespace; none if the kernel cannot list them."""
+    found: list[Listener] = []
+    for family in (socket.AF_INET, socket.AF_INET6):
+        try:
+            found += _query_listeners(family)
+        except OSError:
+            continue
+    return found
 
 
 def listeners(ports: Collection[int]) -> dict[int, set[int]]:
@@ -31,13 +50,9 @@ def listeners(ports: Collection[int]) -> dict[int, set[int]]:
     The result is empty if the kernel does not support the query.
     """
     found: dict[int, set[int]] = {}
-    for family in (socket.AF_INET, socket.AF_INET6):
-        try:
-            for port, inode in _query_listeners(family):
-                if port in ports:
-                    found.setdefault(port, set()).add(inode)
-        except OSError:
-            continue
+    for listener in tcp_listeners():
+        if listener.port in ports:
+            found.setdefault(listener.port, set()).add(listener.inode)
     return found
 
 
@@ -53,12 +68,23 @@ def datagram_ports() -> frozenset[int]:
 
 def ports_in_session(leader: int, sockets: Mapping[int, Set[int]]) -> frozenset[int]:
     """Return the ports whose socket inodes are open in the process session led by `leader`. Scans all of `/proc`."""
+    inodes_open = _session_inodes(leader)
+    return frozenset(port for port, inodes in sockets.items() if inodes & inodes_open)
+
+
+def listeners_in_session(leader: int) -> tuple[Listener, ...]:
+    """Return the listening TCP sockets of the process session led by `leader`. Scans all of `/proc`."""
+    inodes_open = _session_inodes(leader)
+    return tuple(listener for listener in tcp_listeners() if listener.inode in inodes_open)
+
+
+def _session_inodes(leader: int) -> set[int]:
     inodes_open: set[int] = set()
     for pid in proc.all_pids():
         stat = proc.read_stat(pid)
         if stat is not None and stat.session == leader:
             inodes_open |= _socket_inodes(pid)
-    return frozenset(port for port, inodes in sockets.items() if inodes & inodes_open)
+    return inodes_open
 
 
 def _socket_inodes(pid: int) -> set[int]:
@@ -73,16 +99,20 @@ def _socket_inodes(pid: int) -> set[int]:
     return found
 
 
-def _query_listeners(family: int) -> list[tuple[int, int]]:
-    """Return the port and inode of each listening TCP socket of an address family."""
+def _query_listeners(family: int) -> list[Listener]:
+    """Return the listening TCP sockets of an address family."""
+    address_end = _ADDRESS_AT + (4 if family == socket.AF_INET else 16)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as sock:
         sock.settimeout(RESPONSE_TIMEOUT_S)
         request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, LISTENING)
         size = _HEADER.size + len(request)
         sock.send(_HEADER.pack(size, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP, 1, 0) + request)
-        rows: list[tuple[int, int]] = []
+        rows: list[Listener] = []
         while True:
             for header, body in messages(sock.recv(_READ_BYTES)):
                 if header.type in (NLMSG_DONE, NLMSG_ERROR):
                     return rows
-                rows.append((_PORT.unpack_from(body, _PORT_AT)[0], _INODE.unpack_from(body, _INODE_AT)[0]))
+                address = socket.inet_ntop(family, bytes(body[_ADDRESS_AT:address_end]))
+                rows.append(
+                    Listener(address, _PORT.unpack_from(body, _PORT_AT)[0], _INODE.unpack_from(body, _INODE_AT)[0])
+                )

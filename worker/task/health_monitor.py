@@ -18,6 +18,7 @@ from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.health.checks import HealthCheckConfig, with_host_ports
+from swarmpy.worker.health.other_listeners import describe_listeners
 from swarmpy.worker.health.port_wait import ListeningPortTracker
 from swarmpy.worker.health.probe import HealthCheckStateMachine, HealthCheckStatus, ProbeResult, run_probe_loop
 from swarmpy.worker.task.error_boundary import error_boundary
@@ -32,6 +33,7 @@ _MAX_RETRY_DELAY_S: Final = 600.0
 UNAVAILABLE_RETRY_DELAY_S: Final = 0.5
 """Delay before retrying a probe when the executor was unavailable."""
 
+_IN_PROBATION: Final = "listening, and gets traffic once it has stayed up for a few seconds"
 _HEALTH_BY_VERDICT: Final = {
     HealthCheckStatus.STARTING: HealthState.STARTING,
     HealthCheckStatus.HEALTHY: HealthState.HEALTHY,
@@ -85,6 +87,8 @@ class HealthMonitor:
         elif plan.readiness is not None:
             monitors.append(self._start_monitor(held, executor, plan.readiness, held.ready, self._on_readiness_verdict))
         held.monitors = tuple(monitors)
+        held.has_checks, held.port_check = plan.ports is not None, plan.ports
+        self._start_port_check_if_due(held)
 
     async def _watch_later(self, tracked: TrackedTask, delay_s: float) -> None:
         await self._clock.sleep(delay_s)
@@ -95,7 +99,7 @@ class HealthMonitor:
         """Stop probing a task that has exited or is stopping, since its checks would fail."""
         for monitor in tracked.monitors:
             monitor.cancel()
-        tracked.monitors = ()
+        tracked.monitors, tracked.port_check = (), None
 
     def _start_monitor(
         self,
@@ -140,18 +144,50 @@ class HealthMonitor:
     async def _watch_ports(
         self, tracked: TrackedTask, executor: Executor, check: HealthCheckConfig, wait: ListeningPortTracker
     ) -> None:
-        """Probe the closed ports until each has a listener."""
-        while closed := frozenset(wait.closed):
-            remaining = replace(check, ports=tuple(port for port in check.ports if port.target_port in closed))
-            result = await self._probe(executor, tracked, remaining)
-            listening = closed if result.passed else result.listening
-            wait.record(listening, tracked.assignment.port_history, self._clock.monotonic())
+        """Probe the closed ports until each has a listener, and set the task's readiness from that."""
+        while wait.closed or not wait.ready:
+            output = await self._probe_ports(tracked, executor, check, wait)
+            if wait.closed or wait.ready:  # in probation they stay closed, which keeps traffic away but names resolving
+                tracked.closed_ports = wait.closed
+            verdict = HealthCheckStatus.HEALTHY if wait.ready else HealthCheckStatus.STARTING
+            self._on_readiness_verdict(tracked, verdict, output or _IN_PROBATION)
+            if wait.closed or not wait.ready:
+                await self._clock.sleep(wait.next_delay_s())
+
+    def _start_port_check_if_due(self, tracked: TrackedTask) -> None:
+        """Start looking for closed ports in a task whose own checks have passed, since those may use loopback."""
+        check, executor = tracked.port_check, self._operations.executor(tracked)
+        if check is not None and executor is not None and tracked.healthy and tracked.ready:
+            assert self.group is not None, "monitors run while the runner does"
+            tracked.port_check = None
+            tracked.monitors += (self.group.create_task(self._report_closed_ports(tracked, executor, check)),)
+
+    async def _report_closed_ports(self, tracked: TrackedTask, executor: Executor, check: HealthCheckConfig) -> None:
+        ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
+        wait = ListeningPortTracker(ports, ports, self._clock.monotonic(), ready=True)
+        while wait.closed:
+            await self._probe_ports(tracked, executor, check, wait)
             tracked.closed_ports = wait.closed
-            self._on_readiness_verdict(
-                tracked, HealthCheckStatus.HEALTHY if wait.ready else HealthCheckStatus.STARTING, result.output
-            )
+            self._publish(tracked)
             if wait.closed:
                 await self._clock.sleep(wait.next_delay_s())
+
+    async def _probe_ports(
+        self, tracked: TrackedTask, executor: Executor, check: HealthCheckConfig, wait: ListeningPortTracker
+    ) -> str:
+        """Probe the closed ports once, record the result in `wait`, and return the probe's output."""
+        closed = frozenset(wait.closed)
+        result = ProbeResult(True)
+        explain = wait.take_explanation_turn(self._clock.monotonic())
+        if closed:
+            ports = tuple(port for port in check.ports if port.target_port in closed)
+            result = await self._probe(executor, tracked, replace(check, ports=ports, explain=explain))
+        # A task that passes its own checks gets the benefit of the doubt, such as a firewall that drops the probe.
+        found = closed - result.refused if tracked.has_checks else result.listening
+        wait.record(closed if result.passed else found, tracked.assignment.port_history, self._clock.monotonic())
+        if explain or not wait.closed:
+            tracked.other_listeners = describe_listeners(result.listeners, tracked.status.host_ports, wait.closed)
+        return result.output
 
     async def _probe(self, executor: Executor, tracked: TrackedTask, check: HealthCheckConfig) -> ProbeResult:
         """Probe the task's host ports, and probe again if it turns out to listen on different ones."""
@@ -204,6 +240,7 @@ class HealthMonitor:
             return
         if tracked.status.state == TaskState.RUNNING or (tracked.assignment.local and tracked.unhealthy):
             self._operations.publish_running(tracked)
+        self._start_port_check_if_due(tracked)
         self._poke(tracked)
 
 

@@ -256,21 +256,32 @@ class TaskOperations:
     def publish_running(self, tracked: TrackedTask) -> None:
         """Report the task as RUNNING with its current readiness, if that has changed."""
         status = tracked.status
-        message = "" if tracked.ready else tracked.not_ready_reason or "waiting for the first readiness check"
-        reason = Reason.NONE if tracked.ready else tracked.reason
-        closed_ports = () if tracked.unhealthy else tracked.closed_ports  # they would keep the task discoverable
-        reported = status.state, status.ready, status.not_ready_reason, status.reason, status.closed_ports
-        if reported == (TaskState.RUNNING, tracked.ready, message, reason, closed_ports):
+        problem = "" if tracked.ready else tracked.not_ready_reason or "waiting for the first readiness check"
+        message, reason = "running", Reason.NONE if tracked.ready else tracked.reason
+        fails_check = bool(tracked.unhealthy) or (tracked.has_checks and not tracked.ready)
+        closed_ports = () if fails_check else tracked.closed_ports  # they would keep the task discoverable
+        if closed_ports and tracked.other_listeners:
+            message, reason = tracked.other_listeners, Reason.LISTENS_ELSEWHERE
+            problem = problem and f"{problem}; {message}"
+        texts = status.message, status.not_ready_reason, status.reason
+        is_running = status.state == TaskState.RUNNING
+        if is_running and (status.ready, status.closed_ports, *texts) == (
+            tracked.ready,
+            closed_ports,
+            message,
+            problem,
+            reason,
+        ):
             return
         since = status.ready_since if status.ready else self._clock.now()
         tracked.was_discoverable = tracked.was_discoverable or tracked.ready or bool(closed_ports)
         self.publish(
             tracked,
             state=TaskState.RUNNING,
-            message="running",
+            message=message,
             ready=tracked.ready,
             ready_since=since if tracked.ready else 0.0,
-            not_ready_reason=message,
+            not_ready_reason=problem,
             reason=reason.value,
             closed_ports=closed_ports,
         )

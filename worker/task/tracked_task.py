@@ -18,6 +18,7 @@ from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
+from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.task.journal import TaskRecord
 from swarmpy.worker.task.state import Process, TaskStepInputs
 
@@ -63,7 +64,10 @@ class TrackedTask:
     ready: bool = False
     not_ready_reason: str = ""
     reason: Reason = Reason.NONE  # the cause that `not_ready_reason` describes
-    closed_ports: tuple[TargetPort, ...] = ()  # no listener yet; only where readiness is inferred from ports
+    closed_ports: tuple[TargetPort, ...] = ()  # no listener yet
+    other_listeners: str = ""  # where the program listens instead of on `closed_ports`
+    has_checks: bool = False  # its own checks decide its readiness, and not its ports
+    port_check: HealthCheckConfig | None = None  # to start when those checks have passed
     was_discoverable: bool = False  # if so, it may have connections
 
     withdrawn_s: float | None = None

@@ -1,0 +1,40 @@
+"""The explanation of a closed port by what the task's program listens on instead. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from ipaddress import ip_address
+from typing import Final
+
+from swarmpy.model.endpoints import HostPort, TargetPort
+from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
+from swarmpy.worker.machine.listening_ports import Listener
+
+_MAX_SHOWN: Final = 3
+
+
+def describe_listeners(
+    listeners: Iterable[Listener], ports: Collection[HostPort], closed: Collection[TargetPort]
+) -> str:
+    """Return where a program listens instead of on its `closed` ports; empty if it listens nowhere else.
+
+    Args:
+        ports: all of the task's ports.
+    """
+    missing = {number for port in ports if port.target_port in closed for number in (port.target, port.port)}
+    known = {number for port in ports for number in (port.target, port.port)}
+    own = sorted(one for one in listeners if one.address != TASK_NAME_SERVER)
+    if bound := [one for one in own if one.port in missing and not ip_address(one.address).is_unspecified]:
+        return f"the program listens on {_format(bound[0])} only: make it listen on 0.0.0.0"
+    others = list(dict.fromkeys(_format(one) for one in own if one.port not in known))
+    if not others or not missing:
+        return ""
+    more = f" and {len(others) - _MAX_SHOWN} more" if len(others) > _MAX_SHOWN else ""
+    return f"the program listens on {', '.join(others[:_MAX_SHOWN])}{more}"
+
+
+def _format(listener: Listener) -> str:
+    address = ip_address(listener.address)
+    if address.is_unspecified:
+        return f"port {listener.port}"
+    return f"[{address}]:{listener.port}" if address.version == 6 else f"{address}:{listener.port}"
