@@ -12,10 +12,13 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
 
+from msgspec.structs import replace
+
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
+from swarmpy.manager.policy.served_ports import probation_s, served_by_task
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import PortHistory
@@ -215,6 +218,8 @@ class AssignmentTracker:
             slot_tasks, service = view.find(TASKS, "place", task.place_key), view.get(SERVICES, task.service_id)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
             history = port_history(task, slot_tasks, aliases)
+            if service is not None and len(slot_tasks) > 1:
+                history = replace(history, probation_s=probation_s(view, service, task))
             assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
     def _all_templates(self, view: StoreView, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:
@@ -244,10 +249,7 @@ def port_history(
     predecessor = max(others, key=lambda other: other.created_at, default=None)
     if predecessor is None:
         return PortHistory()
-    unused = frozenset(predecessor.closed_ports)
-    ports = dict.fromkeys(port.target_port for port in predecessor.host_ports)
-    served = [port for port in ports if port not in unused]
-    served += [target for target, own in aliases.get(predecessor.spec_version, {}).items() if own in served]
+    served = served_by_task(predecessor, aliases.get(predecessor.spec_version, {}))
     return PortHistory(served=tuple(served), unused=predecessor.closed_ports)
 
 

@@ -60,7 +60,7 @@ class CanarySlots:
         if (crashed := _first_crash(context.service, canaries)) is not None:
             self._crashed[place] = crashed
         task = canaries[-1]
-        if not task.is_endpoint or context.is_on_down_node(task):
+        if not context.proof.is_working(task) or context.is_on_down_node(task):
             is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
             since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
             self._unready[place] = _Unready(task, since, prepare_grace_s(context.service, task))
@@ -100,7 +100,7 @@ class CanarySlots:
         for one in self._unready.values():
             if one.task is not None and one.since + one.grace_s + deadline_s <= now:
                 text = f"canary task {one.task.id} was not ready within {format_deadline(service)}"
-                return _with_detail(text, one.task.not_ready_reason or one.task.pending_reason or one.task.error)
+                return _with_detail(text, one.task.readiness_problem or one.task.error)
         return ""
 
 

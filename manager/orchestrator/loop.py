@@ -23,6 +23,7 @@ from swarmpy.manager.orchestrator.progress import NO_STEP, ServiceProgressTracke
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
+from swarmpy.manager.policy.served_ports import previously_served_ports
 from swarmpy.manager.policy.volume_affinity import affinity_with
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
@@ -233,6 +234,8 @@ class Orchestrator:
             nodes=lambda: self._store.view().all(NODES),
             network_needs=lambda: required_capabilities_by_network(self._store.view()),
             affinity=lambda task, version: affinity_with(self._store.view(), task, version),
+            tasks=lambda: self._store.view().find(TASKS, "service_id", service.id),
+            served_ports=lambda: previously_served_ports(self._store.view(), service),
         )
 
     def _tasks(self, service_id: str, slot: SlotId) -> list[Task]:

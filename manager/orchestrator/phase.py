@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from swarmpy.manager.orchestrator.proof import min_uptime_s
 from swarmpy.manager.orchestrator.restart import exited_on_its_own, ready_duration_s, should_restart
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
-from swarmpy.manager.policy.update_policy import active_policy
 from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
@@ -43,7 +44,8 @@ class SlotUpdatePhase(enum.Enum):
 class SlotUpdateStatus:
     """A slot's update phase, the task responsible for it, and when it began (wall clock; 0 if unknown).
 
-    `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready.
+    `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready. `proves_at` is set while
+    the task of an unproven version works; see `VersionProof.proves_at`.
     """
 
     phase: SlotUpdatePhase
@@ -51,6 +53,7 @@ class SlotUpdateStatus:
     since: float = 0.0
     note: str = ""
     is_undisturbed: bool = False
+    proves_at: float = 0.0
 
 
 STEADY: Final = SlotUpdateStatus(SlotUpdatePhase.STEADY)
@@ -75,7 +78,8 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
         # Replacing a task that has not started disrupts nothing, unless an older task is still serving in the slot.
         runs = any(task.state >= TaskState.STARTING for task in wanted_tasks) or not wanted_tasks
         phase = SlotUpdatePhase.OUTDATED if runs else SlotUpdatePhase.IDLE
-        return SlotUpdateStatus(phase, head.id, is_undisturbed=len(wanted_tasks) == 1 and head.is_endpoint)
+        is_undisturbed = len(wanted_tasks) == 1 and head.is_endpoint and not head.serves_no_port
+        return SlotUpdateStatus(phase, head.id, is_undisturbed=is_undisturbed)
     before = _predecessors(context, tasks, head)
     if not before and not (context.monitors_new_slots and _belongs_to_update(context, head)):
         return STEADY
@@ -83,20 +87,24 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     is_alone = bool(wanted_tasks) and all(map(context.waits_with_its_data, wanted_tasks[:-1]))
     if is_alone and not head.node_id and not _released_node(context, tasks):
         return SlotUpdateStatus(SlotUpdatePhase.WAITING, head.id, context.created_at(head), head.pending_reason)
-    if head.is_endpoint:
+    if context.proof.is_working(head):
+        proves_at = context.proof.proves_at(head)
         if len(wanted_tasks) == 1:
-            return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.ready_since)
-        return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, context.trusted_at(head))
+            return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.ready_since, proves_at=proves_at)
+        since = max(context.trusted_at(head), proves_at)
+        return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, proves_at=proves_at)
     if not wanted_tasks:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.status_at)
     since = context.created_at(head) if had_node else max(context.created_at(head), min(head.status_at, context.now))
     if head.state >= TaskState.READY:
         since = max(since, min(head.status_at, context.now))
+    if head.state is TaskState.READY and context.proof.proven_at < math.inf:  # its predecessor may have waited for that
+        since = max(since, context.proof.proven_at)
     since += prepare_grace_s(context.service, head)
     if len(wanted_tasks) == 1:
         # No older task is serving, so the predecessors had to stop first. Allow for their stop grace period.
         since += context.stop_timeout_s(task for task in tasks if task.desired_reason)
-    return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, head.not_ready_reason or head.pending_reason)
+    return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, head.readiness_problem)
 
 
 def prepare_grace_s(service: Service, task: Task) -> float:
@@ -146,7 +154,7 @@ def _failed_in_monitor_period(context: ServiceContext, task: Task) -> bool:
         return False
     if task.state is TaskState.COMPLETE and not should_restart(task.state, spec.restart.condition):
         return False
-    return not task.ready_since or ready_duration_s(task) <= active_policy(context.service).monitor_s
+    return not task.ready_since or ready_duration_s(task) <= min_uptime_s(context.service)
 
 
 def _predecessors(context: ServiceContext, tasks: Sequence[Task], head: Task) -> list[Task]:

@@ -29,6 +29,7 @@ class RollingUpdateSlots:
         self._statuses: dict[SlotId, SlotUpdateStatus] = {}
         self._slots: dict[SlotUpdatePhase, set[SlotId]] = {phase: set() for phase in SlotUpdatePhase}
         self.settled_at: dict[SlotId, float] = {}
+        self._working_since: dict[SlotId, float] = {}
         self._started_at = math.inf
         self._waited_until: dict[SlotId, float] = {}
 
@@ -51,6 +52,12 @@ class RollingUpdateSlots:
         """
         return max(self._statuses[place].since, self._started_at, self._waited_until.get(place, 0.0))
 
+    def monitored_until(self, monitor_s: float) -> float:
+        """Return when all settled slots will have been monitored, and the first of them has proved the version."""
+        starts = (min(at, self._working_since.get(place, at)) for place, at in self.settled_at.items())
+        proofs = (self._statuses[place].proves_at for place in self._slots[SlotUpdatePhase.DONE])
+        return max(max(starts, default=-math.inf) + monitor_s, min(proofs, default=0.0))
+
     def mark_waiting(self, place: SlotId, now: float) -> None:
         """Record that a slot could make no progress until now."""
         self._waited_until[place] = now
@@ -63,6 +70,10 @@ class RollingUpdateSlots:
             self._slots[before.phase].discard(place)
             if before.phase is SlotUpdatePhase.WAITING:
                 self.mark_waiting(place, now)
+        if status is None or not status.proves_at:
+            self._working_since.pop(place, None)
+        else:
+            self._working_since.setdefault(place, now)
         if status is None:
             self._waited_until.pop(place, None)
             self.settled_at.pop(place, None)

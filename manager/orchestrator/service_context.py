@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from functools import cached_property
 
 from swarmpy.clock import JUMP_THRESHOLD_S
+from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
-from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy
+from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, is_rollback
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, has_affinity
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.endpoints import TargetPort, Transport
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_canary, is_update_open, release_stage, requested_action
@@ -18,7 +19,7 @@ from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import Placement, TaskSpec
-from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
+from swarmpy.model.states import Availability, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
@@ -45,6 +46,8 @@ class ServiceContext:
         nodes: Callable[[], Iterable[Node]] = tuple,
         network_needs: Callable[[], Mapping[str, str]] = dict,
         affinity: Callable[[Task, ServiceVersion], VolumeNodeAffinity] = lambda *_: VolumeNodeAffinity(),
+        tasks: Callable[[], Iterable[Task]] = tuple,
+        served_ports: Callable[[], Set[TargetPort]] = frozenset,
     ) -> None:
         """
         Args:
@@ -55,6 +58,8 @@ class ServiceContext:
             network_needs: returns the node capability each network requires
                 (`swarmpy.model.required_capabilities.network_capability`), by id.
             affinity: returns the volume affinity that a task's slot has with a version.
+            tasks: returns all tasks of the service.
+            served_ports: returns the ports that the version before the current update listened on.
         """
         self.service = service
         self.stage = release_stage(service)
@@ -69,6 +74,13 @@ class ServiceContext:
         self._lost: dict[str, bool] = {}
         self._differs: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
+        self.proof = VersionProof(
+            service,
+            now,
+            tasks=lambda: (task for task in tasks() if not self.is_on_down_node(task)),
+            is_old=lambda task: self.has_other_template(task.spec_version),
+            served_ports=served_ports,
+        )
 
     @property
     def is_paused(self) -> bool:
@@ -265,6 +277,20 @@ class ServiceContext:
     def allows_overlap(self) -> bool:
         """Whether a task may overlap with its replacement. Job tasks must not, since their work should be done once."""
         return not self.service.spec.mode.kind.is_job
+
+    @cached_property
+    def prefers_start_first(self) -> bool:
+        """Whether the order is start-first only by default. It then gives way to stop-first where it cannot work."""
+        configured = self.service.spec.rollback if is_rollback(self.service) else self.service.spec.update
+        return active_policy(self.service).order is not configured.order
+
+    def is_stop_first(self, task: Task) -> bool:
+        """Return whether an outdated task must stop before its replacement starts."""
+        if not self.prefers_start_first:
+            return active_policy(self.service).order is UpdateOrder.STOP_FIRST
+        # A process that ignores `PORT` listens on its target port, which its successor on that node would need too.
+        is_process = self.service.spec.task.runtime is Runtime.PROCESS and not task.networks
+        return is_process and any(port.port == port.target for port in task.host_ports)
 
     def is_exclusive(self, task: Task) -> bool:
         """Return whether the task must stop before its replacement starts: it has writable mounts and the order is

@@ -11,7 +11,9 @@ two orders of a handover differ only in that moment. With the desired states of 
 
 READY means "prepare, but do not start". So even stop-first keeps A serving while the image is pulled, and an image that
 does not exist costs no outage. A drain uses start-first whatever the update policy says, unless the task needs
-exclusive access to its data. Start-first falls back to stop-first if B waits for a port or a GPU that A holds.
+exclusive access to its data. Start-first falls back to stop-first if B waits for a port or a GPU that A holds, and,
+unless the user chose it, if no node has capacity for both. In either order, the last task of the old version stops only
+when the new one has proved itself (`proof.py`).
 
 Nothing records which row of this table a slot is in. `plan_slot` reads that from the tasks, in creation order, and
 returns only the next actions. A handover can thus be interrupted anywhere. If B crashes, its successor becomes the head
@@ -35,11 +37,10 @@ from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPrepa
 from swarmpy.manager.orchestrator.restart import exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
-from swarmpy.manager.policy.update_policy import active_policy
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
 from swarmpy.model.retries import is_retried
-from swarmpy.model.states import RestartCondition, TaskState, UpdateOrder
+from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -117,6 +118,11 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
             plan.stop(task, context.eviction_reason(task))
         else:
             wanted_tasks.append(task)
+    if _lacks_capacity_for_both(context, wanted_tasks):
+        plan.stop(wanted_tasks[-1], "no node has capacity for it next to its predecessor")
+        plan.actions.append(plan_replacement(context, tasks, waits=True))
+        plan.waits = True
+        return plan
     wanted_tasks = _plan_handover(context, wanted_tasks, plan)
     _stop_drained_head(context, tasks, wanted_tasks, plan)
     successor = _plan_successor(context, tasks, wanted_tasks, plan)
@@ -126,11 +132,21 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     elif (
         wanted_tasks
         and wanted_tasks[-1].desired_state is TaskState.READY
-        and not _must_stop_first(context, wanted_tasks[:-1])
+        and not _must_stop_first(context, wanted_tasks[:-1], wanted_tasks[-1])
     ):
         _plan_release(context, plan.preview(tasks), wanted_tasks[-1], plan)
     plan.waits = plan.waits or len(wanted_tasks) > 1
     return plan
+
+
+def _lacks_capacity_for_both(context: ServiceContext, wanted_tasks: Sequence[Task]) -> bool:
+    """Return whether a handover that is start-first by default has to start again as stop-first."""
+    if len(wanted_tasks) < 2 or not context.prefers_start_first:
+        return False
+    *older, head = wanted_tasks
+    is_pending = not head.node_id and head.desired_state is TaskState.RUNNING
+    is_update = all(task.occupies_node and _is_replaced_in_place(context, task) for task in older)
+    return is_pending and is_update and is_blocked_by_predecessor(head, was_offered=False)
 
 
 def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: SlotPlan) -> list[Task]:
@@ -138,11 +154,14 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
     if len(wanted_tasks) < 2:
         return wanted_tasks
     *older, head = wanted_tasks
-    if head.is_endpoint and (context.now >= context.trusted_at(head) or not any(task.is_endpoint for task in older)):
-        for task in older:
+    is_abandoned = all(_is_left_by_update(context, task, head) for task in older)
+    is_working = context.proof.is_working(head) and not is_abandoned
+    if is_working and (context.now >= context.trusted_at(head) or not any(task.is_endpoint for task in older)):
+        held = [task for task in older if _awaits_proof(context, task, plan, is_stop_first=False)]
+        for task in (task for task in older if task not in held):
             leaving = context.disposition(task) is NodeEffectOnTask.LEAVING
             plan.stop(task, context.eviction_reason(task) if leaving else f"replaced by task {head.id}")
-        return [head]
+        return [*held, head]
     if returned := [task for task in older if task.is_endpoint and not _needs_successor(context, task, head)]:
         keep = returned[-1]
         for task in wanted_tasks:
@@ -155,12 +174,14 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
         is_urgent = leaving and not context.moves_for_reboot(task)
         if task.state < TaskState.RUNNING:
             plan.stop(task, f"superseded by task {head.id}")
-        elif head.is_endpoint:
+        elif is_abandoned:
+            kept.append(task)
+        elif is_working:
             kept.append(task)
             plan.wake(context.trusted_at(head))
         elif is_urgent and _is_stuck(context, head):
             plan.stop(task, context.eviction_reason(task))
-        elif _is_blocked_by(head, task) or (_must_stop_first(context, [task]) and _can_take_over(context, task, head)):
+        elif _must_make_way(context, task, head) and not _awaits_proof(context, task, plan, is_stop_first=True):
             plan.stop(
                 task, context.eviction_reason(task) if leaving else context.replacement_reason(task, head.spec_version)
             )
@@ -171,6 +192,34 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
     return [*kept, head]
 
 
+def _is_left_by_update(context: ServiceContext, task: Task, head: Task) -> bool:
+    """Return whether the update that began to replace a serving task with `head` has been replaced or rolled back."""
+    is_unfinished = task.is_endpoint and task.spec_version != head.spec_version
+    return is_unfinished and context.is_outdated(head) and context.disposition(task) is NodeEffectOnTask.STAYS
+
+
+def _awaits_proof(context: ServiceContext, task: Task, plan: SlotPlan, *, is_stop_first: bool) -> bool:
+    """Return whether an outdated task must keep serving until the new version has proved itself."""
+    if not _is_replaced_in_place(context, task):
+        return False
+    until = context.proof.holds_until(task, is_stop_first=is_stop_first)
+    if until:
+        plan.wake(until)
+    return bool(until)
+
+
+def _is_replaced_in_place(context: ServiceContext, task: Task) -> bool:
+    """Return whether a task is replaced because of an update or a rebalance, and not because it must leave its node."""
+    return context.is_outdated(task) and context.disposition(task) is NodeEffectOnTask.STAYS
+
+
+def _must_make_way(context: ServiceContext, task: Task, head: Task) -> bool:
+    """Return whether the successor can get no further until the task has stopped."""
+    return _is_blocked_by(head, task) or (
+        _must_stop_first(context, [task], head) and _can_take_over(context, task, head)
+    )
+
+
 def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether a handover still has a purpose. While an update is paused, the head may be just as outdated."""
     if context.disposition(task) is not NodeEffectOnTask.STAYS:
@@ -179,17 +228,18 @@ def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
     return context.is_outdated(task) and not (is_same and context.fits_placement(task.node_id))
 
 
-def _must_stop_first(context: ServiceContext, older: Sequence[Task]) -> bool:
-    """Return whether the `older` tasks must stop before their replacement starts.
+def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task | None = None) -> bool:
+    """Return whether the `older` tasks must stop before their replacement, `head` if it exists, starts.
 
     That holds for tasks that need exclusive access to their data. It holds for the others in stop-first updates, unless
     their node is being drained.
     """
     if any(map(context.is_exclusive, older)):
         return True
-    stop_first = active_policy(context.service).order is UpdateOrder.STOP_FIRST
-    return stop_first and any(
-        context.is_outdated(task) and context.disposition(task) is NodeEffectOnTask.STAYS for task in older
+    is_held = head is not None and head.desired_state is TaskState.READY and not head.hold_until
+    has_fallen_back = is_held and context.prefers_start_first
+    return any(
+        _is_replaced_in_place(context, task) and (has_fallen_back or context.is_stop_first(task)) for task in older
     )
 
 

@@ -85,7 +85,7 @@ def plan_release(context: ServiceContext, rollout: RollingUpdateSlots, canaries:
     plan = _plan_interruption(context)
     if plan is None:
         if context.stage is ReleaseStage.NONE:
-            return plan_update(context.service, rollout, context.now)
+            return _plan_rolling(context, rollout)
         if context.stage is ReleaseStage.HOOK:
             plan = _plan_hook(context)
         elif context.stage.has_canaries:
@@ -97,6 +97,16 @@ def plan_release(context: ServiceContext, rollout: RollingUpdateSlots, canaries:
     if plan.status is None or plan.release is not None or context.stage is ReleaseStage.NONE:
         return plan
     return dataclasses.replace(plan, release=_release_after(context, plan.status))
+
+
+def _plan_rolling(context: ServiceContext, rollout: RollingUpdateSlots) -> UpdatePlan:
+    """Plan the rolling update. A rollback that is only the default is not made to a version that never worked."""
+    service = context.service
+    plan = plan_update(service, rollout, context.now)
+    fails = plan.status is not None and plan.status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service)
+    if fails and service.spec.update.failure_action is FailureAction.PAUSE and context.proof.has_old_version_failed():
+        return plan_update(replace(service, has_safe_defaults=False), rollout, context.now)
+    return plan
 
 
 def _plan_interruption(context: ServiceContext) -> UpdatePlan | None:

@@ -18,6 +18,8 @@ Had the new task of slot 2 exited within its monitor period, or missed the deadl
 failed. If that is above the policy's failure ratio, the plan pauses the update or asks for a rollback, which is this
 same procedure with the previous spec and the rollback policy.
 
+The handover of the last old task, and the completion, also wait for the new version to prove itself (`proof.py`).
+
 An outdated slot in which nothing runs (IDLE) is switched at once, since that interrupts nothing. Of the others, those
 that are already disturbed go first, so that the update does not take a healthy replica down beside a broken one.
 
@@ -49,7 +51,7 @@ from swarmpy.manager.policy.update_policy import (
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.states import FailureAction, TaskState, UpdateOrder, UpdateState
+from swarmpy.model.states import FailureAction, TaskState, UpdateState
 from swarmpy.model.task import Task
 
 
@@ -104,8 +106,8 @@ def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> Up
     if outdated or rollout.slots(SlotUpdatePhase.SWITCHING) - overdue:
         switch, wake_at = _next_slots(service, rollout, overdue, now)
         return UpdatePlan(switch, None if status == stored else status, wake_at)
-    end_at = max(rollout.settled_at.values(), default=now) + active_policy(service).monitor_s
-    if rollout.settled_at and now < end_at:
+    end_at = rollout.monitored_until(active_policy(service).monitor_s)
+    if now < end_at:
         return UpdatePlan(status=None if status == stored else status, wake_at=end_at)
     if waiting and rollout.slots(SlotUpdatePhase.DONE):
         status = msgspec.structs.replace(status, completed_at=now)
@@ -208,11 +210,11 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     plan = SlotPlan(waits=True)
     holders = [task for task in tasks if task.is_wanted and context.disposition(task) is not NodeEffectOnTask.LOST]
     # Prefer a task that is serving: the newest running one may never become ready, and may be what this update fixes.
-    running = [task for task in reversed(holders) if task.state is TaskState.RUNNING]
-    kept = max(running, key=lambda task: task.is_endpoint, default=None)
+    # Of two that serve, the newer one has not proved itself, or the older one would have been stopped.
+    running = [task for task in holders if task.state is TaskState.RUNNING]
+    kept = next((task for task in running if task.is_endpoint), running[-1] if running else None)
     for task in reversed(holders):
         if task is not kept:
             plan.stop(task, context.replacement_reason(task, context.service.spec_version))
-    stop_first = active_policy(context.service).order is UpdateOrder.STOP_FIRST
-    plan.actions.append(plan_replacement(context, tasks, waits=stop_first or kept is None))
+    plan.actions.append(plan_replacement(context, tasks, waits=kept is None or context.is_stop_first(kept)))
     return plan

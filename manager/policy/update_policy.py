@@ -10,6 +10,7 @@ from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.model import features
 from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.release import DEFAULT_DEADLINE_S
+from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
@@ -32,6 +33,11 @@ def next_updated_at(service: Service, now_s: float) -> float:
 def is_rollback(service: Service) -> bool:
     """Return whether the current template was restored by a rollback, as recorded in the update status."""
     return service.update_status.state in _ROLLBACK
+
+
+def is_trying_new_version(service: Service) -> bool:
+    """Return whether an update is open whose version may still fail. A rollback restores one that has worked."""
+    return is_update_open(service) and not is_rollback(service) and not service.update_status.completed_at
 
 
 def is_rollback_target(service: Service) -> bool:

@@ -22,6 +22,7 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.model.endpoints import HostPort
 from swarmpy.model.job import append_run
 from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
@@ -45,6 +46,7 @@ class TaskBehavior(enum.Enum):
     NEEDS_ADDRESS = "needs address"
     NEEDS_PORT = "needs port"
     NEVER_READY = "never ready"
+    NOT_LISTENING = "not listening"
     HANG_ON_STOP = "hang on stop"
 
 
@@ -189,7 +191,12 @@ class FakeWorkers:
                 return self.terminate(task, TaskState.COMPLETE)
             case TaskBehavior.NEVER_READY:
                 return task
-        return task if task.ready else msgspec.structs.replace(task, ready=True, ready_since=self.now())
+        if task.ready:
+            return task
+        version = self.view().get(SERVICE_VERSIONS, task.service_version_id)
+        ports = tuple(HostPort(port.target, 20000 + port.target % 1000) for port in (version.ports if version else ()))
+        closed = tuple(port.target_port for port in ports if self.script(task) is TaskBehavior.NOT_LISTENING)
+        return msgspec.structs.replace(task, ready=True, ready_since=self.now(), host_ports=ports, closed_ports=closed)
 
     def terminate(self, task: Task, state: TaskState) -> Task:
         if task.state.is_stopped:

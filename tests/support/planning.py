@@ -20,6 +20,7 @@ from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.planner import reconcile_slots
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker, tracker_for
 from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.policy.served_ports import previously_served_ports
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.rows import TableRows
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TABLES, TASKS, T, Table
@@ -34,6 +35,7 @@ from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
+from swarmpy.model.template import target_ports
 from tests.support.cluster import FakeWorkers, Script, random_source
 
 
@@ -114,12 +116,13 @@ class PlannerHarness:
     def create(self, spec: ServiceSpec, service_id: str = "web") -> None:
         runs = append_run((), 1, self.now, kept=3) if spec.mode.kind.is_job else ()
         service = Service(id=service_id, spec=spec, created_at=self.now, updated_at=self.now, runs=runs)
+        service = msgspec.structs.replace(service, has_safe_defaults=True)
         self.tables.create(SERVICES, service)
         self._add_version(service)
 
     def update(self, spec: ServiceSpec, service_id: str = "web") -> None:
         before = self.service(service_id)
-        changed = before.spec.task != spec.task
+        changed = (before.spec.task, target_ports(before.spec)) != (spec.task, target_ports(spec))
         runs = append_run(before.runs, before.spec_version + changed, self.now, kept=3) if spec.mode.kind.is_job else ()
         after = msgspec.structs.replace(
             before,
@@ -183,6 +186,8 @@ class PlannerHarness:
             version=lambda number: self.tables.get(SERVICE_VERSIONS, version_id(service.id, number)),
             now=self.now,
             nodes=lambda: self.tables.all(NODES),
+            tasks=lambda: self.tasks(service_id),
+            served_ports=lambda: previously_served_ports(self.tables, service),
         )
         slots = self.slots(service_id)
         progress = tracker_for(service, self.progress)
@@ -240,5 +245,6 @@ class PlannerHarness:
                 number=service.spec_version,
                 name=service.name,
                 task=service.spec.task,
+                ports=target_ports(service.spec),
             ),
         )

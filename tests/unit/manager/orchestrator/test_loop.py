@@ -9,6 +9,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.orchestrator.loop import Orchestrator
+from swarmpy.manager.orchestrator.proof import DEFAULT_UPTIME_S
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
@@ -177,7 +178,7 @@ async def test_task_stopping_on_a_lost_node_is_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize("order", list(UpdateOrder))
-async def test_update_completes_without_timers(order: UpdateOrder) -> None:
+async def test_update_waits_only_for_the_proof_and_the_monitor_period(order: UpdateOrder) -> None:
     async with running_store() as store:
         cluster = await new_cluster(store)
         update = UpdateConfig(order=order)
@@ -186,13 +187,16 @@ async def test_update_completes_without_timers(order: UpdateOrder) -> None:
             await cluster.settle()
             await cluster.update_service("web", service_spec(replicas=10, update=update, image="app:2"))
             await cluster.settle()
-            assert {task.spec_version for task in cluster.running("web")} == {2}
-            assert len(cluster.running("web")) == 10
-            assert cluster.service("web").update_status.state is UpdateState.UPDATING
-            await cluster.clock.advance(update.monitor_s)
+            assert [task.slot for task in cluster.running("web") if task.spec_version == 1] == [10]
+            await cluster.clock.advance(DEFAULT_UPTIME_S + 0.001)
+            await cluster.settle()
+            assert [task.spec_version for task in cluster.running("web")] == [2] * 10
+            if order is UpdateOrder.STOP_FIRST:  # the last task has only now started
+                assert cluster.service("web").update_status.state is UpdateState.UPDATING
+                await cluster.clock.advance(update.monitor_s)
             status = cluster.service("web").update_status
             assert (status.state, status.message) == (UpdateState.COMPLETED, "update completed")
-            assert status.completed_at == cluster.clock.now()
+            assert status.completed_at == pytest.approx(cluster.clock.now(), abs=0.01)
 
 
 async def test_paused_update_resumes_with_the_next_update() -> None:
@@ -210,6 +214,8 @@ async def test_paused_update_resumes_with_the_next_update() -> None:
             assert status.message.startswith("update paused due to failure or early termination of task")
             assert len(cluster.running("web")) == 2
             await cluster.update_service("web", service_spec(replicas=3, task=slow, image="app:3"))
+            await cluster.settle()
+            await cluster.clock.advance(DEFAULT_UPTIME_S + 0.001)
             await cluster.settle()
             assert [task.spec_version for task in cluster.running("web")] == [3, 3, 3]
 

@@ -94,8 +94,9 @@ async def test_old_versions_are_deleted_once_no_task_or_rollback_needs_them() ->
                 await cluster.settle()
                 await cluster.update_service("web", service_spec(replicas=2, image=f"app:{number}"))
             await cluster.settle()
-            await cluster.clock.advance(5)
-            await cluster.settle()
+            for _ in ("the proof", "the monitor period"):
+                await cluster.clock.advance(11)
+                await cluster.settle()
             assert {task.spec_version for task in cluster.tasks("web")} == {5}
             assert sorted(version.number for version in store.view().all(SERVICE_VERSIONS)) == [4, 5]
 

@@ -4,14 +4,15 @@ node NAME [down|drain|pause]          add or change a node; `remove-node NAME`
 service key=value ...                 create web, or update it: mode replicas total at-once image constraint, order
                                       parallelism delay monitor ratio action, condition restart-delay attempts
                                       window, grace, check=no, volume bind max-per-node spread,
-                                      canary=N|P% promote deadline max-errors hook
+                                      canary=N|P% promote deadline max-errors hook, port=TARGET,
+                                      defaults=safe (as if order and action had been left out)
 look                                  what the orchestrator would do now, not done
 plan                                  do it
 step [N]                              plan, and everyone else's work, N times; prints what was done
 settle                                until nothing happens any more
 move SLOT NODE                        the running task of a slot is to go to a node
 does PLACE.VERSION WHAT               script: serve fail complete reject never-ready never-prepared preparing needs-room
-                                      needs-address needs-port hang-on-stop (`*` is any); or @NODE
+                                      needs-address needs-port not-listening hang-on-stop (`*` is any); or @NODE
 end PLACE[.VERSION] STATE             the running task of a slot, or of a node, ends by itself
 wait SECONDS                          time passes
 lead                                  another leader takes over
@@ -46,7 +47,7 @@ from swarmpy.model.place import SlotId
 from swarmpy.model.release import UpdateHook
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Move
-from swarmpy.model.spec import Mount, Placement, RestartPolicy, ServiceSpec
+from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, Placement, PortSpec, RestartPolicy, ServiceSpec
 from swarmpy.model.states import (
     Availability,
     FailureAction,
@@ -301,6 +302,10 @@ def changed(spec: ServiceSpec, key: str, value: str) -> ServiceSpec:
     restart_names = {"restart-delay": "delay_s", "attempts": "max_attempts", "window": "window_s"}
     if key in RELEASE_SETTINGS:
         return replace(spec, release=replace(spec.release, **RELEASE_SETTINGS[key](value)))
+    if key == "defaults":
+        return replace(spec, omitted=OmittedSettings())
+    if key == "port":
+        return replace(spec, endpoint=EndpointSpec(ports=(PortSpec(target=int(value), published=8080),)))
     if key == "replicas":
         return replace(spec, mode=replace(spec.mode, replicas=int(value)))
     if key in ("total", "at-once"):

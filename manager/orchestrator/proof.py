@@ -1,0 +1,149 @@
+"""The proof that an update's new version works, before which the last task of the old version keeps serving. Pure.
+
+A new task proves its version by being ready for the monitor period, and by listening on every port that the old version
+served. Nothing records that: it is read from the tasks, so a new leader reaches the same verdict. Here two replicas
+are updated start-first to a version that crashes 7 s after its start:
+
+    time  slot 1             slot 2
+     0    old, new starts    old
+     1    new is ready       old, new starts     the old task of slot 1 stops, as it is not the last one
+     2    new                old, new is ready   the old task is kept until 10, when slot 1 would prove the version
+     7    new has crashed    old, new            the update fails, and the old task has never stopped
+
+With one replica and stop-first, no new task can run while the old one does, so there is nothing to wait for.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Set
+from functools import cached_property
+from typing import Final
+
+from swarmpy.manager.orchestrator.restart import exited_on_its_own, ready_duration_s
+from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
+from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.service import Service
+from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.states import FailureAction, TaskState
+from swarmpy.model.task import Task
+
+DEFAULT_UPTIME_S: Final = 10.0
+"""How long a new version must also have run, unless the service sets its own monitor period.
+
+A server can open its port before it loads the application, and fail there after more than the default period.
+"""
+
+_FAILURES: Final = (TaskState.FAILED, TaskState.REJECTED)
+_DEFAULT_MONITOR_S: Final = UpdateConfig().monitor_s
+
+
+def min_uptime_s(service: Service) -> float:
+    """Return how long a task of an update must run. An earlier exit fails the update."""
+    monitor_s = active_policy(service).monitor_s
+    return DEFAULT_UPTIME_S if monitor_s == _DEFAULT_MONITOR_S and is_trying_new_version(service) else monitor_s
+
+
+class VersionProof:
+    """The evidence for a service's current version at one moment. Tasks are scanned only when it is needed."""
+
+    def __init__(
+        self,
+        service: Service,
+        now: float,
+        *,
+        tasks: Callable[[], Iterable[Task]],
+        is_old: Callable[[Task], bool],
+        served_ports: Callable[[], Set[TargetPort]],
+    ) -> None:
+        """
+        Args:
+            now: wall-clock seconds.
+            tasks: returns the service's tasks, except those on nodes that are down.
+            is_old: returns whether a task has another template than the current version.
+            served_ports: returns the ports that the previous version listened on.
+        """
+        self._service, self._now = service, now
+        self._tasks, self._is_old, self._get_served_ports = tasks, is_old, served_ports
+        self._is_needed = is_trying_new_version(service)
+
+    @cached_property
+    def _served_ports(self) -> Set[TargetPort]:
+        return self._get_served_ports()
+
+    def lost_ports(self, task: Task) -> list[TargetPort]:
+        """Return the ports that the previous version served, and on which this new task does not listen."""
+        if not task.closed_ports or not self._is_needed or self._is_old(task):
+            return []
+        return [port for port in task.closed_ports if port in self._served_ports]
+
+    def is_working(self, task: Task) -> bool:
+        """Return whether a task is ready, and can replace one of the previous version."""
+        return task.is_endpoint and not self.lost_ports(task)
+
+    def proves_at(self, task: Task) -> float:
+        """Return the wall-clock time at which a working task proves its version; 0 if that needs no proof."""
+        if not self._is_needed:
+            return 0.0
+        monitor_s = active_policy(self._service).monitor_s
+        return max(
+            self._end(task, task.ready_since, monitor_s), self._end(task, task.status_at, min_uptime_s(self._service))
+        )
+
+    def holds_until(self, old: Task, *, is_stop_first: bool) -> float:
+        """Return the earliest wall-clock time at which an outdated task may be stopped; 0 if it may be now."""
+        policy = active_policy(self._service)
+        ignores_failures = policy.failure_action is FailureAction.CONTINUE or policy.max_failure_ratio >= 1
+        if not self._is_needed or ignores_failures or not policy.monitor_s:
+            return 0.0
+        if not old.is_endpoint or not self._is_old(old):
+            return 0.0
+        if self.proven_at <= self._now or old.id != self._last_old_task_id:
+            return 0.0
+        if is_stop_first and (not policy.parallelism or not self._has_candidate_outside(old)):
+            return 0.0
+        # A task that becomes ready from now on needs at least the monitor period.
+        return min(self.proven_at, self._now + max(policy.monitor_s, 1.0))
+
+    def has_old_version_failed(self) -> bool:
+        """Return whether the service has had older tasks and none of them worked, as after a failed first deploy."""
+        old = [task for task in self._tasks() if task.node_id and self._is_old(task)]
+        return bool(old) and not any(map(self._has_worked, old))
+
+    def _has_worked(self, task: Task) -> bool:
+        if not task.ready_since:
+            return False
+        duration_s = ready_duration_s(task) if task.state.is_stopped else self._now - task.ready_since
+        return duration_s > DEFAULT_UPTIME_S or not (task.restarts or exited_on_its_own(task))
+
+    @cached_property
+    def proven_at(self) -> float:
+        """When the version is proven if its tasks keep running: any past time if it is, or infinity if none works."""
+        earliest = math.inf
+        for task in self._tasks():
+            if self.is_working(task) and not self._is_old(task):
+                earliest = min(earliest, self.proves_at(task))
+                if earliest <= self._now:
+                    break
+        return earliest
+
+    @cached_property
+    def _last_old_task_id(self) -> str:
+        """The old task to keep. Updates go through the slots in ascending order, so it is the one that delays least."""
+        serving = (task for task in self._tasks() if task.is_endpoint and self._is_old(task))
+        last = max(serving, key=lambda task: (not task.serves_no_port, -task.spec_version, task.place), default=None)
+        return "" if last is None else last.id
+
+    def _has_candidate_outside(self, old: Task) -> bool:
+        """Return whether another slot has a new task that can prove the version while `old` runs, or has failed to."""
+        others = (task for task in self._tasks() if task.place != old.place and not self._is_old(task))
+        return any(
+            not task.pending_reason if task.is_wanted else task.state in _FAILURES and not task.desired_reason
+            for task in others
+            if task.desired_state is not TaskState.REMOVE
+        )
+
+    def _end(self, task: Task, started_at: float, duration_s: float) -> float:
+        """Return the end of a period that began at `started_at` by the clock of the task's node, which may be wrong."""
+        times = (max(started_at, task.created_at), task.created_at)
+        return next((at + duration_s for at in times if at <= self._now + duration_s), 0.0)
