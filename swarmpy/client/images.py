@@ -201,10 +201,10 @@ class Images:
         return tuple((await self._call(self._stub.Tags, request, REGISTRY_TIMEOUT_S)).tags)
 
     async def registered(
-        self, reference: str, *, auth: RegistryAuth | None = None, platforms: bool = False
+        self, reference: str, *, auth: RegistryAuth | None = None, platforms: bool = False, volumes: bool = False
     ) -> RegisteredImage:
-        """Look up a reference's manifest in its registry. With `platforms`, also fetch the supported platforms."""
-        request = pb.ResolveImageRequest(reference=reference, platforms=platforms)
+        """Look up a reference's manifest in its registry. `platforms` and `volumes` also fetch those of the image."""
+        request = pb.ResolveImageRequest(reference=reference, platforms=platforms, volumes=volumes)
         _set_auth(request, auth)
         response = await self._call(self._stub.Resolve, request, REGISTRY_TIMEOUT_S)
         return RegisteredImage(
@@ -213,6 +213,7 @@ class Images:
             media_type=response.media_type,
             size_bytes=response.size_bytes,
             platforms=tuple(response.platforms),
+            volumes=tuple(response.volumes),
         )
 
     async def list(self) -> list[LocalImage]:

@@ -61,7 +61,8 @@ class ImageDetail(Model, frozen=True):
 class RegisteredImage(Model, frozen=True):
     """A manifest or index in a registry. `reference` is the name with its digest.
 
-    `platforms`, such as `linux/arm/v7`, are filled in only on request.
+    `platforms`, such as `linux/arm/v7`, and `volumes`, the paths of its VOLUME instructions, are filled in only on
+    request.
     """
 
     reference: str
@@ -69,6 +70,7 @@ class RegisteredImage(Model, frozen=True):
     media_type: str = ""
     size_bytes: int = 0
     platforms: tuple[str, ...] = ()
+    volumes: tuple[str, ...] = ()
 
 
 class PullStep(Model, frozen=True):

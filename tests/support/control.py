@@ -75,6 +75,7 @@ class FakeCluster:
         self.calls: list[tuple[str, Any]] = []
         self.digests: dict[str, str] = {}
         self.unresolved: set[str] = set()
+        self.image_volumes: dict[str, list[str]] = {}
         self.names: dict[str, list[str]] = {}  # the records of the tasks' name server
         self.failures: list[SwarmError] = []
         self.services: dict[str, Service] = {}

@@ -131,6 +131,7 @@ class _Images(ImagesServicer):
             media_type="application/vnd.oci.image.manifest.v1+json",
             size_bytes=405,
             platforms=["linux/amd64", "linux/arm/v7"] if request.platforms else [],
+            volumes=self._cluster.image_volumes.get(reference.partition("@")[0], []) if request.volumes else [],
         )
 
     def Search(self, request: Any, context: Any) -> Any:

@@ -18,6 +18,7 @@ from swarmpy.event_bus import EventBus
 from swarmpy.model.labels import PruneFilter
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
+from swarmpy.registry.image_volumes import fetch_volumes
 from swarmpy.registry.manifests import Index, decode
 from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
@@ -174,17 +175,16 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
         name = parse_reference(request.reference)
         async with self._registry(_keychain(name, request.auth)) as registry:
             found = await _without_retry(registry.resolve(name))
-            platforms = (
-                await _without_retry(_fetch_platforms(registry, name.with_digest(found.digest)))
-                if request.platforms
-                else ()
-            )
+            pinned = name.with_digest(found.digest)
+            platforms = await _without_retry(_fetch_platforms(registry, pinned)) if request.platforms else ()
+            volumes = await _without_retry(fetch_volumes(registry, pinned)) if request.volumes else ()
         return pb.ResolveImageResponse(
             reference=replace(name, digest=found.digest).familiar(),
             digest=found.digest,
             media_type=found.media_type,
             size_bytes=found.size,
             platforms=map(str, platforms),
+            volumes=volumes,
         )
 
     async def Tags(self, request: pb.ResolveImageRequest, context: Any) -> pb.ImageTagsResponse:

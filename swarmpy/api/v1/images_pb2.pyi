@@ -769,9 +769,12 @@ class ResolveImageRequest(_message.Message):
     REFERENCE_FIELD_NUMBER: _builtins.int
     AUTH_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     platforms: _builtins.bool
     """also return the image's platforms"""
+    volumes: _builtins.bool
+    """also return the paths of its VOLUME instructions"""
     @_builtins.property
     def auth(self) -> _types_pb2.RegistryAuth: ...
     def __init__(
@@ -780,10 +783,11 @@ class ResolveImageRequest(_message.Message):
         reference: _builtins.str = ...,
         auth: _types_pb2.RegistryAuth | None = ...,
         platforms: _builtins.bool = ...,
+        volumes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "platforms", b"platforms", "reference", b"reference"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "platforms", b"platforms", "reference", b"reference", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -820,6 +824,7 @@ class ResolveImageResponse(_message.Message):
     MEDIA_TYPE_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """with the digest, in its short form"""
     digest: _builtins.str
@@ -830,6 +835,10 @@ class ResolveImageResponse(_message.Message):
     def platforms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """such as linux/arm/v7; only if requested"""
 
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """only if requested"""
+
     def __init__(
         self,
         *,
@@ -838,10 +847,11 @@ class ResolveImageResponse(_message.Message):
         media_type: _builtins.str = ...,
         size_bytes: _builtins.int = ...,
         platforms: _abc.Iterable[_builtins.str] | None = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "media_type", b"media_type", "platforms", b"platforms", "reference", b"reference", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "media_type", b"media_type", "platforms", b"platforms", "reference", b"reference", "size_bytes", b"size_bytes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,7 +15,7 @@ from swarmpy.worker.image.api import ImageApi
 from swarmpy.worker.image.catalog import ImageRemovalResult
 from swarmpy.worker.image.servicer import ImagesServicer
 from tests.support.clock import FakeClock
-from tests.support.images import ImageBuilder
+from tests.support.images import ImageBuilder, index
 from tests.support.registries import ScriptedRegistry
 
 ID = "sha256:" + "a1" * 32
@@ -59,3 +59,17 @@ async def test_platforms_are_read_from_the_resolved_digest(tmp_path: Path) -> No
         assert (found.digest, list(found.platforms)) == (built.digest, ["linux/amd64"])
         names = [Path(request.path).name for request in registry.requests_of_kind("manifest")]
     assert names == ["1", built.digest], "the tag may be another image's by the second request"
+
+
+async def test_volumes_are_read_from_the_first_linux_image(tmp_path: Path) -> None:
+    api, clock = cast(ImageApi, SimpleNamespace()), FakeClock()
+    servicer = ImagesServicer(
+        api, tmp_path, on_prune_all=partial(asyncio.sleep, 0), events=EventBus(clock), clock=clock, rng=random.Random(1)
+    )
+    linux = ImageBuilder().build({"Volumes": {"/data/db": {}, "/data/config": {}}})
+    async with ScriptedRegistry() as registry:
+        registry.add("db", "1", index(ImageBuilder().build({}, platform="windows/amd64"), linux))
+        registry.add("web", "1", ImageBuilder().build({"Volumes": None}))
+        requests = [pb.ResolveImageRequest(reference=f"{registry.host}/{one}:1", volumes=True) for one in ("db", "web")]
+        found = [list((await servicer.Resolve(request, None)).volumes) for request in requests]
+    assert found == [["/data/config", "/data/db"], []]

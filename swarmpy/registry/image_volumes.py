@@ -1,0 +1,45 @@
+"""Lookup of the volumes that an image declares, without pulling it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.parsing import lenient_json
+from swarmpy.registry.client import RegistryClient
+from swarmpy.registry.manifests import Index, decode
+from swarmpy.registry.reference import Reference
+
+
+class _Settings(msgspec.Struct, frozen=True, rename="pascal"):
+    volumes: dict[str, Any] | None = None
+
+
+class _Config(msgspec.Struct, frozen=True):
+    config: _Settings | None = None
+
+
+async def fetch_volumes(registry: RegistryClient, name: Reference) -> tuple[str, ...]:
+    """Return the paths of an image's VOLUME instructions. Of several platforms, the first one for Linux is read.
+
+    Raises:
+        SwarmError: a request failed, or CORRUPT.
+    """
+    where = f"the image {name.familiar()}"
+    found, raw = await registry.manifest(name)
+    document = decode(raw, found.media_type, where)
+    if isinstance(document, Index):
+        entry = next((one for one in document.manifests if one.platform is None or one.platform.os == "linux"), None)
+        if entry is None:
+            return ()
+        found, raw = await registry.manifest(name.with_digest(entry.digest))
+        document = decode(raw, found.media_type, where)
+    if isinstance(document, Index):
+        raise SwarmError(Code.NOT_SUPPORTED, f"{where} has an index within its index")
+    try:
+        settings = lenient_json.decode(await registry.blob_bytes(name, document.config), _Config).config
+    except msgspec.MsgspecError as error:
+        raise SwarmError(Code.CORRUPT, f"the configuration of {where} cannot be read: {error}") from error
+    return tuple(sorted(settings.volumes or ())) if settings else ()
