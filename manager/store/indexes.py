@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, Generic, Protocol, TypeVar
 
-from swarmpy.manager.store.tables import IndexDefinition, Row, T
+from swarmpy.manager.store.tables import IndexDefinition, MultiIndexDefinition, Row, T
 
 _EMPTY: Final = ()
 
@@ -64,6 +64,42 @@ class KeyIndex(Generic[T]):
             else:
                 self.remove(before)
                 self.load((row,))
+
+
+class MultiKeyIndex(Generic[T]):
+    """Index of rows by each of their keys."""
+
+    __slots__ = ("_buckets", "_keys")
+
+    def __init__(self, definition: MultiIndexDefinition[T]) -> None:
+        self._keys = definition.keys
+        self._buckets: dict[str, dict[str, T]] = {}
+
+    def find(self, key: str) -> Collection[T]:
+        bucket = self._buckets.get(key)
+        return _EMPTY if bucket is None else bucket.values()
+
+    def count(self, key: str) -> int:
+        return len(self.find(key))
+
+    def load(self, rows: Iterable[T]) -> None:
+        """Add rows that are new."""
+        for row in rows:
+            for key in self._keys(row):
+                self._buckets.setdefault(key, {})[row.id] = row
+
+    def remove(self, row: T) -> None:
+        for key in self._keys(row):
+            bucket = self._buckets[key]
+            del bucket[row.id]
+            if not bucket:
+                del self._buckets[key]
+
+    def replace(self, pairs: Iterable[tuple[T, T]]) -> None:
+        """Replace rows, given (old, new) pairs."""
+        for before, row in pairs:
+            self.remove(before)
+            self.load((row,))
 
 
 class _RowsBySlot(Generic[T]):

@@ -8,7 +8,7 @@ from heapq import merge
 from itertools import islice
 from typing import Final, Generic
 
-from swarmpy.manager.store.indexes import KeyIndex, RowIndex, SlotIndex
+from swarmpy.manager.store.indexes import KeyIndex, MultiKeyIndex, RowIndex, SlotIndex
 from swarmpy.manager.store.tables import T, Table
 
 _MERGE_THRESHOLD: Final = 1024
@@ -82,7 +82,7 @@ class TableRows(Generic[T]):
         self.table = table
         self._rows: dict[str, T] = {}
         self.get: Callable[[str], T | None] = self._rows.get
-        self._indexes: list[KeyIndex[T] | SlotIndex[T]] = []
+        self._indexes: list[KeyIndex[T] | SlotIndex[T] | MultiKeyIndex[T]] = []
         self._by_name: dict[str, RowIndex[T]] = {}
         self._order = SortedIds(self._rows)
         for definition in table.indexes:
@@ -95,6 +95,10 @@ class TableRows(Generic[T]):
                 self._indexes.append(grouped)
                 self._by_name[definition.name] = grouped
                 self._by_name["place"] = grouped.places
+        for multi_definition in table.multi_indexes:
+            multi = MultiKeyIndex(multi_definition)
+            self._indexes.append(multi)
+            self._by_name[multi_definition.name] = multi
 
     def __len__(self) -> int:
         return len(self._rows)

@@ -30,6 +30,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.payloads import Payload
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.shared_volumes import shareable_volumes
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.sso import Issuer
 from swarmpy.model.swarm_image import SwarmImage
@@ -66,6 +67,14 @@ class IndexDefinition(Generic[T]):
     place: Callable[[T], int | str] | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class MultiIndexDefinition(Generic[T]):
+    """Definition of an index in which a row has any number of distinct keys."""
+
+    name: str
+    keys: Callable[[T], Sequence[str]]
+
+
 class Scope(enum.Enum):
     """Whose a table's rows are, which decides the users who may read and write them. Admins may do both."""
 
@@ -96,6 +105,7 @@ class Table(Generic[T]):
     scope: Scope
     level: int
     indexes: tuple[IndexDefinition[T], ...] = ()
+    multi_indexes: tuple[MultiIndexDefinition[T], ...] = ()
     is_derived: bool = False
     shared_texts: tuple[str, ...] = ()
     shared_values: tuple[str, ...] = ()
@@ -131,7 +141,16 @@ _BY_NAME_AND_STACK: Final[tuple[IndexDefinition[Any], ...]] = (
 
 CLUSTERS: Final[Table[Cluster]] = Table(1, "clusters", "cluster", Cluster, Scope.PUBLIC, 1)
 NODES: Final[Table[Node]] = Table(2, "nodes", "node", Node, Scope.PUBLIC, 1, (_by_name(unique=False), _BY_GROUP))
-SERVICES: Final[Table[Service]] = Table(3, "services", "service", Service, Scope.STACK, 1, _BY_NAME_AND_STACK)
+SERVICES: Final[Table[Service]] = Table(
+    3,
+    "services",
+    "service",
+    Service,
+    Scope.STACK,
+    1,
+    _BY_NAME_AND_STACK,
+    (MultiIndexDefinition("volume", lambda service: shareable_volumes(service.spec)),),
+)
 SERVICE_VERSIONS: Final[Table[ServiceVersion]] = Table(
     4,
     "service_versions",
@@ -188,6 +207,7 @@ VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
     (
         IndexDefinition("slot", lambda claim: slot_key(claim.service, claim.slot)),
         IndexDefinition("source", lambda claim: slot_key(claim.source, claim.slot)),
+        IndexDefinition("volume", attrgetter("source")),
         _by("service"),
         _by("node_id"),
     ),

@@ -35,6 +35,12 @@ def local_mounts(task: TaskSpec) -> list[Mount]:
     return [mount for mount in writable_mounts(task) if mount.type is MountType.BIND or _is_local_volume(mount)]
 
 
+def is_on_one_node(mount: Mount) -> bool:
+    """Return whether a mount is a named volume whose files, judging by the spec alone, only one node's tasks see."""
+    is_in_memory = mount.driver in ("", LOCAL) and mount.driver_options.get("type") == "tmpfs"
+    return mount.type is MountType.VOLUME and bool(mount.source) and (is_in_memory or _is_local_volume(mount))
+
+
 def is_per_task(mount: Mount) -> bool:
     """Return whether a mount's source has a placeholder that gives each task a new one, which no successor can use."""
     return ".Task.ID" in mount.source or ".Task.Name" in mount.source

@@ -1,0 +1,106 @@
+"""Groups of services that share local volumes, and so must run on one node to see the same files.
+
+Sharing is transitive: if `app` shares `media` with `nginx`, and `nginx` shares `certs` with `certbot`, all three form
+one group.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from swarmpy.model.mounts import is_on_one_node
+from swarmpy.model.node import Node
+from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
+from swarmpy.model.spec import Mount, Resources, ServiceSpec, TaskSpec
+from swarmpy.model.states import ModeKind, VolumeAffinity
+from swarmpy.model.wishes import explain_placement_mismatch
+
+START_NODES_LABEL: Final = "swarmpy.shared-volumes.nodes"
+"""Marks a service of a stack that shares a volume, and lists the ids of nodes that suit its whole group.
+
+A deploy creates services one after another, so the managers place the first without knowing the others. The label only
+guides that first choice: data and running tasks take precedence.
+"""
+ANY_NODE: Final = "*"
+
+
+@dataclass(frozen=True)
+class SharingServices:
+    """The specs of a group, and the names of the volumes that at least two of them mount."""
+
+    specs: tuple[ServiceSpec, ...]
+    volumes: tuple[str, ...]
+
+
+def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
+    """Return the mounts that tie a task to other users of their volumes, by name. Read-only ones count too.
+
+    A name with a placeholder stands for a volume of each slot, node or task, so it is not shared.
+    """
+    if task.placement.volume_affinity is VolumeAffinity.NONE:
+        return {}
+    mounts = (mount for mount in task.container.mounts if is_on_one_node(mount) and "{{" not in mount.source)
+    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # of two mounts, the writable one counts
+    return {mount.source: mount for mount in by_writability}
+
+
+def shareable_volumes(spec: ServiceSpec) -> tuple[str, ...]:
+    """Return the names of the volumes through which a service can join a group. A global service never does."""
+    return () if spec.mode.kind.is_global else tuple(shareable_mounts(spec.task))
+
+
+def sharing_services(specs: Sequence[ServiceSpec]) -> list[SharingServices]:
+    """Return the groups of two or more services, each in the order of `specs`."""
+    users: defaultdict[str, list[int]] = defaultdict(list)
+    for number, spec in enumerate(specs):
+        for volume in shareable_volumes(spec):
+            users[volume].append(number)
+    shared = {volume: numbers for volume, numbers in users.items() if len(numbers) > 1}
+    groups = []
+    while shared:
+        members: set[int] = set()
+        volumes, pending = [], [next(iter(shared))]
+        while pending:
+            if (volume := pending.pop()) in shared:
+                volumes.append(volume)
+                new = set(shared.pop(volume)) - members
+                members |= new
+                pending += (name for number in new for name in shareable_volumes(specs[number]))
+        groups.append(SharingServices(tuple(specs[number] for number in sorted(members)), tuple(sorted(volumes))))
+    return groups
+
+
+def start_nodes(labels: Mapping[str, str]) -> frozenset[str]:
+    """Return the ids of the nodes that a service's label recommends; empty if it names none."""
+    return frozenset(labels.get(START_NODES_LABEL, "").split(",")) - {"", ANY_NODE}
+
+
+def can_run_on(spec: ServiceSpec, node: Node) -> bool:
+    """Return whether a node meets a service's constraints, platforms and required capabilities."""
+    missing = explain_missing_capabilities(needed_capabilities(spec.task, {}), node.description.capabilities)
+    return not missing and explain_placement_mismatch(spec.task.placement, node) is None
+
+
+def peak_tasks(spec: ServiceSpec) -> int:
+    """Return how many tasks of a service can run at once, apart from updates."""
+    mode = spec.mode
+    if mode.kind is ModeKind.REPLICATED_JOB:
+        return min(mode.max_concurrent or mode.total_completions, mode.total_completions)
+    return spec.autoscaling.max_replicas if spec.autoscaling and spec.follows_load else mode.replicas
+
+
+def total_reservations(specs: Iterable[ServiceSpec]) -> Resources:
+    """Return the CPU and memory that the services reserve when all their tasks run."""
+    counted = [(spec.task.reservations, peak_tasks(spec)) for spec in specs]
+    return Resources(
+        nano_cpus=sum(reserved.nano_cpus * count for reserved, count in counted),
+        memory_bytes=sum(reserved.memory_bytes * count for reserved, count in counted),
+    )
+
+
+def covers(nano_cpus: int, memory_bytes: int, reserved: Resources) -> bool:
+    """Return whether this much CPU and memory suffices for a reservation."""
+    return max(nano_cpus, 0) >= reserved.nano_cpus and max(memory_bytes, 0) >= reserved.memory_bytes
