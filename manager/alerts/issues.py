@@ -24,7 +24,8 @@ from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
-from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
+from swarmpy.manager.policy.volume_affinity import data_left_behind
+from swarmpy.manager.policy.volume_groups import placement_affinity
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, UPGRADES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.failures import is_crash, recent_failures
@@ -315,7 +316,7 @@ def _mind_data(
     is_placed = own is not None and own.state is not NodeState.DOWN and (task.is_wanted or not task.desired_reason)
     if is_placed or (task.state is TaskState.NEW and task.is_wanted):
         return found
-    affinity = affinity_of(view, task)
+    affinity = placement_affinity(view, task)
     claim = next((one for one in (*affinity.binding, *affinity.latest) if one in affinity.reported), None)
     if claim is None or claim.is_released:
         return found

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.volume_affinity import affinity_of
+from swarmpy.manager.policy.volume_groups import placement_affinity
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import is_hook_job
@@ -40,7 +40,7 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
         return node if is_lost else None
     if task.state is not TaskState.PENDING:
         return None
-    with_data = (view.get(NODES, claim.node_id) for claim in affinity_of(view, task).binding)
+    with_data = (view.get(NODES, claim.node_id) for claim in placement_affinity(view, task).binding)
     if node := next((one for one in with_data if one is not None and _is_away(one)), None):
         return node
     if eligible := only_eligible_nodes(view, service):

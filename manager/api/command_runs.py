@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.policy.command_jobs import command_job
 from swarmpy.manager.policy.volume_affinity import affinity_with
+from swarmpy.manager.policy.volume_groups import volume_group
 from swarmpy.manager.policy.volume_users import active_transfer, mounted_volumes, require_stopped
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
@@ -80,6 +81,8 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     assert version is not None, "each service has its version"
     replica = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
     node_ids = affinity_with(view, replica, version).node_ids
+    if (group := volume_group(view, version)) is not None:
+        node_ids = group.affinity(replica).node_ids or [claim.node_id for claim in group.data]
     if not node_ids and any(mount.type is not MountType.TMPFS for mount in version.task.container.mounts):
         node_ids = sorted(task.node_id for task in tasks if task.is_wanted and task.node_id and task.slot in (0, slot))
     if not node_ids:

@@ -7,7 +7,8 @@ import msgspec
 from swarmpy.errors import precondition
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.service_checks import check_feature_level
-from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
+from swarmpy.manager.policy.volume_affinity import data_left_behind
+from swarmpy.manager.policy.volume_groups import is_held_by_other, placement_affinity
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
@@ -33,11 +34,14 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
     tasks = tx.find(TASKS, "service_id", service.id)
     pending = [task for task in tasks if slot in (0, task.slot) and _is_waiting(tx, task)]
     released: list[int] = []
-    changes = 0
+    changes, followed = 0, ""
     for task in sorted(pending, key=lambda task: (task.slot, -task.created_at)):
         if task.slot in released:
             continue
-        binding = affinity_of(tx, task).binding[:MAX_CHANGES]
+        binding = placement_affinity(tx, task).binding[:MAX_CHANGES]
+        if held := next((claim for claim in binding if is_held_by_other(tx, service.name, task, claim)), None):
+            followed = f"{service.name}.{task.slot} follows the services that write to {held.label}: release those"
+            continue
         changes += len(binding)
         if tx.is_full or changes > MAX_CHANGES:
             break
@@ -50,7 +54,8 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
     if not released:
         name = f"{service.name}.{slot}" if slot else service.name
         raise precondition(
-            f"no task of {name} is waiting for the node with its data: see `swarmpy service ps {service.name}`"
+            followed
+            or f"no task of {name} is waiting for the node with its data: see `swarmpy service ps {service.name}`"
         )
     return released
 

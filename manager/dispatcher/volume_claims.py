@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from swarmpy.manager.policy.volume_affinity import affinity_of, can_store_claims, implied_claims, is_orphaned
+from swarmpy.manager.policy.volume_groups import volume_group
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
@@ -138,14 +139,17 @@ class VolumeClaimRecorder:
         claims: list[VolumeClaim] = []
         moves: list[tuple[str, DataLeftBehind]] = []
         left: list[VolumeClaim] = []
+        displaced: list[VolumeClaim] = []
         tasks = (task for task_id in task_ids if (task := view.get(TASKS, task_id)) is not None)
         for task in sorted(tasks, key=lambda task: task.created_at):
             new = [claim for claim in implied_claims(view, task) if _is_newer(view, claim)]
             claims += map(self._with_volume_state, new)
             if new and task.volume_warning and (lacking := _lacking_data(view, task, new[0].service)):
                 left += map(self._with_volume_state, lacking)
+                displaced += map(self._with_volume_state, _displaced_claims(view, task, lacking))
                 moves.append((task.service_id, _move(task, lacking[0], new[0].node_name)))
         # The marks go first. Once the new claims are stored, the next leader could not tell that the task has moved.
+        await self._store.update_each(displaced, _release)
         if cluster_level(view) >= features.DATA_LEFT_BEHIND:
             await self._store.update_each(left, _mark_left_behind)
         await self._store.update_each(claims, _put_if_newer)
@@ -210,6 +214,21 @@ def _lacking_data(view: StoreView, task: Task, service: str) -> list[VolumeClaim
         )
         for claim in affinity_of(view, task, as_of=task.created_at).left_behind(task.node_id)
     ]
+
+
+def _displaced_claims(view: StoreView, task: Task, lacking: Iterable[VolumeClaim]) -> list[VolumeClaim]:
+    """Return the claims of the slots that share the data which a task has left, and should follow that task."""
+    version = view.get(SERVICE_VERSIONS, task.service_version_id)
+    group = None if version is None else volume_group(view, version)
+    return [] if group is None else [other for claim in lacking for other in group.displaced_with(claim)]
+
+
+def _release(tx: Transaction, claim: VolumeClaim) -> None:
+    stored = tx.get(VOLUME_CLAIMS, claim.id)
+    if stored is None:
+        tx.create(VOLUME_CLAIMS, msgspec.structs.replace(claim, is_released=True, version=0))
+    elif stored.used_at <= claim.used_at:
+        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(stored, is_released=True))
 
 
 def _move(task: Task, left: VolumeClaim, node_name: str) -> DataLeftBehind:

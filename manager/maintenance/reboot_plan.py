@@ -26,7 +26,8 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts.replicas import count_replicas
 from swarmpy.manager.maintenance.plan import HandOver, may_restart
 from swarmpy.manager.membership.group import responsive_members
-from swarmpy.manager.policy.volume_affinity import affinity_of, has_affinity
+from swarmpy.manager.policy.volume_affinity import affinity_of
+from swarmpy.manager.policy.volume_groups import stays_with_volumes
 from swarmpy.manager.raft.types import RaftStatus
 from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView, cluster_spec
@@ -104,7 +105,7 @@ def canceled(view: StoreView, node: Node, reboot: NodeReboot, now_s: float) -> N
 def stays_with_its_data(view: StoreView, task: Task) -> bool:
     """Return whether a replica stops for its node's reboot, instead of moving."""
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
-    return bool(task.slot) and version is not None and has_affinity(version)
+    return bool(task.slot) and version is not None and stays_with_volumes(view, version)
 
 
 def tasks_by_service(view: StoreView, node: Node) -> list[tuple[Service, list[Task]]]:

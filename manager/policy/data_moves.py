@@ -7,13 +7,16 @@ from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_with, data_left_behind, has_affinity
+from swarmpy.manager.policy.volume_groups import VolumeGroup, group_of_service, volume_group
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.model import colocation
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.members import has_members, member_names, missing_members
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.shared_volumes import START_NODES_LABEL, peak_tasks, shareable_volumes
 from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
@@ -52,11 +55,14 @@ def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
     version = ServiceVersion(id="", service_id=service_id, number=0, name=spec.name, task=spec.task, labels=spec.labels)
     if spec.mode.kind.is_global or not has_affinity(version):
         return
+    group = volume_group(view, version)
     for slot in _slots(view, spec, service_id):
-        affinity = affinity_with(view, Task(id="", service_id=service_id, spec_version=0, slot=slot), version)
+        task = Task(id="", service_id=service_id, spec_version=0, slot=slot)
+        affinity = affinity_with(view, task, version)
+        binding = affinity.binding if group is None else group.affinity(task).binding
         for claim in affinity.latest:
             if not claim.is_released:
-                yield ReplicaData(f"{spec.name}.{slot}", claim, claim in affinity.binding, affinity)
+                yield ReplicaData(f"{spec.name}.{slot}", claim, claim in binding, affinity)
 
 
 def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[str]:
@@ -80,13 +86,17 @@ def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) ->
 
 def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> list[str]:
     """Return what the user should know about the service's data when `spec` replaces `before`."""
-    warnings = list(_shared_volume_warnings(spec))
+    service = _named(view, spec.name)
+    group = group_of_service(view, service) if service is not None and service.spec == spec else None
+    is_announced = START_NODES_LABEL in spec.labels and cluster_spec(view).has_safe_defaults
+    warnings = list(_shared_volume_warnings(spec, shareable_volumes(spec) if group or is_announced else ()))
     if before is None or before.task != spec.task or before.mode != spec.mode:
         warnings += _placement_warnings(view, spec, before)
+        if service is not None and group is not None:
+            warnings += _group_warnings(view, service, group)
     if before is not None and before.task != spec.task:
         warnings += _mount_warnings(view, spec, before)
-        service = _named(view, spec.name) if spec.update.parallelism else None
-        if service is not None and (missing := _missing_members(view, service)):
+        if service is not None and spec.update.parallelism and (missing := _missing_members(view, service)):
             warnings.append(f"the update stops no other member until {member_names(spec.name, missing)} is ready")
     return bounded(warnings)
 
@@ -116,6 +126,7 @@ def node_warnings(
             warnings.append(f"{service.name} will not run, because no node but {node.name} can take it{kept}")
         else:
             warnings += (data.consequence() for data in here)
+            warnings += _follower_warnings(view, service, node) if service.id in running and not here else ()
         if service.spec.mode.kind is ModeKind.GLOBAL and service.id in running:
             volumes = (mount.source for mount in local_mounts(service.spec.task) if mount.type is MountType.VOLUME)
             warnings += (f"{service.name} will stop on node {node.name}, which keeps volume {one}" for one in volumes)
@@ -125,6 +136,38 @@ def node_warnings(
         elif is_drain and service.id in running:
             warnings += _drain_wait_warnings(view, service, node)
     return bounded(warnings)
+
+
+def _follower_warnings(view: StoreView, service: Service, node: Node) -> Iterator[str]:
+    group = group_of_service(view, service)
+    if group is not None and (claim := group.stranded_data(node.id)):
+        yield f"{service.name} will not run, because the data that it shares ({claim.label}) stays on node {node.name}"
+
+
+def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> Iterator[str]:
+    """Say what sharing a volume means for a service. Other stacks' services are not named.
+
+    A deploy that has labeled the service has said what it could see, which is not the data of removed services.
+    """
+    others = (one for one in group.services.values() if one.id != service.id and one.stack == service.stack)
+    members = [service, *sorted(others, key=lambda one: one.name)]
+    with_data = {claim.node_id for claim in group.data}
+    is_announced = START_NODES_LABEL in service.spec.labels
+    if is_announced and with_data <= {task.node_id for one in members for task in _tasks(view, one) if task.is_wanted}:
+        return
+    found = colocation.obstacles([one.spec for one in members], view.all(NODES), {"": with_data})
+    problems = list(found)
+    for name, problem, fix in problems:
+        subject = "it" if name == service.name else name
+        yield (
+            f"{subject} shares volume {group.volume} with other services, but {problem}, so they will see different "
+            f"files: {fix}; if that is intended, set volume affinity none"
+        )
+    if not problems and not is_announced and (count := peak_tasks(service.spec)) > 1 and len(view.all(NODES)) > 1:
+        yield (
+            f"all {count} replicas run on one node, because they share volume {group.volume} with other services; to "
+            "spread them, use a volume on a file server"
+        )
 
 
 def _drain_wait_warnings(view: StoreView, service: Service, node: Node) -> Iterator[str]:
@@ -188,13 +231,13 @@ def _mount_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> 
             yield f"{data.replica} will no longer mount {where}, which has its data"
 
 
-def _shared_volume_warnings(spec: ServiceSpec) -> Iterator[str]:
-    replicas = spec.autoscaling.max_replicas if spec.autoscaling and spec.follows_load else spec.mode.replicas
+def _shared_volume_warnings(spec: ServiceSpec, on_one_node: Collection[str]) -> Iterator[str]:
+    replicas = peak_tasks(spec)
     has_opted_out = spec.task.placement.volume_affinity is VolumeAffinity.NONE
     if spec.mode.kind is not ModeKind.REPLICATED or replicas < 2 or has_opted_out:
         return
     for mount in local_mounts(spec.task):
-        if mount.type is MountType.VOLUME and "{{" not in mount.source:
+        if mount.type is MountType.VOLUME and "{{" not in mount.source and mount.source not in on_one_node:
             yield (
                 f"several replicas write to the local volume {mount.source}: each node has its own copy, so replicas "
                 "on different nodes see different files; use a volume on a file server, or one for each replica "

@@ -8,12 +8,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
+from swarmpy.manager.policy.volume_groups import is_held_by_other
 from swarmpy.manager.policy.volume_users import held_by, holding_transfers
 from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskFootprint
 from swarmpy.manager.scheduler.placement import PlacementResult
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.service import ServiceVersion
 from swarmpy.model.states import Availability, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
@@ -51,9 +53,7 @@ def place_near_data(
                 break
         else:
             if affinity.binding:
-                release = (
-                    f"to start without that data, run `swarmpy service release {requirements.version.name}.{task.slot}`"
-                )
+                release = _release_advice(view, requirements.version, task, affinity.binding[0])
                 causes = obstacle.causes if obstacle else ()
                 waiting[_waiting_reason(affinity.binding[0], f"{obstacle or ''}; {release}", causes)].append(task.id)
     return PlacementResult(chosen, waiting)
@@ -80,6 +80,12 @@ def predecessor_is_stopping(node_set: NodeSet, requirements: NodeRequirements) -
     )
 
 
+def _release_advice(view: StoreView, version: ServiceVersion, task: Task, claim: VolumeClaim) -> str:
+    if is_held_by_other(view, version.name, task, claim):
+        return "it follows the services that write to that volume"
+    return f"to start without that data, run `swarmpy service release {version.name}.{task.slot}`"
+
+
 def _waiting_reason(claim: VolumeClaim, detail: str, causes: tuple[Reason, ...] = ()) -> PendingReason:
     message = f"waits for node {claim.node_name}, which has its data ({claim.label}): {detail}"
     return PendingReason(message, (Reason.WAITING_FOR_VOLUME, *causes))
@@ -101,7 +107,7 @@ class _NodesWithPlannedTasks:
         info = self._without(node_id, replaced)
         obstacle = rejection_reason(self._requirements, info)
         if obstacle is not None:
-            return PendingReason(_unavailable_reason(info) or obstacle.message, obstacle.causes)
+            return PendingReason(unavailable_reason(info) or obstacle.message, obstacle.causes)
         info.count(self._requirements.need, 1)
         self._changed[node_id] = info
         self._discounted.update(replaced)
@@ -109,7 +115,7 @@ class _NodesWithPlannedTasks:
 
     def will_have_capacity(self, task: Task, node_id: str) -> bool:
         """Return whether the node will take the task once the tasks that are on their way out have stopped."""
-        if node_id not in self._node_set.nodes or _unavailable_reason(self._node_set.nodes[node_id]):
+        if node_id not in self._node_set.nodes or unavailable_reason(self._node_set.nodes[node_id]):
             return False
         outgoing = filter(self._is_outgoing, self._view.find(TASKS, "node_id", node_id))
         freed = self._footprints((*self._predecessors(task), *outgoing), node_id)
@@ -123,7 +129,7 @@ class _NodesWithPlannedTasks:
         the orchestrator gave up on while its node was down.
         """
         info = self._node_set.nodes.get(claims[0].node_id)
-        if self._requirements.is_start_first or info is None or _unavailable_reason(info):
+        if self._requirements.is_start_first or info is None or unavailable_reason(info):
             return False
         writers = (self._view.get(TASKS, claim.task_id) for claim in claims)
         return any(
@@ -171,7 +177,7 @@ def _returns_shortly(info: NodeInfo | None) -> bool:
     return info is not None and info.node.is_restarting and info.node.spec.availability is Availability.ACTIVE
 
 
-def _unavailable_reason(info: NodeInfo) -> str:
+def unavailable_reason(info: NodeInfo) -> str:
     """Return why the node takes no tasks, apart from a restart of its swarmpyd; empty if it takes some."""
     if info.node.is_cordoned:
         return f"the node is {info.node.cordon_reason}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from types import MappingProxyType
 from typing import Final
 
 from swarmpy import units
@@ -24,24 +25,31 @@ _HYPOTHETICAL_TASK_ID: Final = "next"
 
 
 def explain_nodes(
-    requirements: NodeRequirements, nodes: Mapping[str, NodeInfo], now_s: float, *, on_each_node: bool
+    requirements: NodeRequirements,
+    nodes: Mapping[str, NodeInfo],
+    now_s: float,
+    *,
+    on_each_node: bool,
+    excluded: Mapping[str, str] = MappingProxyType({}),
 ) -> tuple[NodeVerdict, ...]:
     """Return a verdict for each node, sorted by name.
 
     Args:
         now_s: wall-clock seconds, as for `place_tasks`.
         on_each_node: whether the service runs on every eligible node, so that no single node is chosen.
+        excluded: by node id, an obstacle that the filters do not know.
     """
+    allowed = {node_id: info for node_id, info in nodes.items() if node_id not in excluded}
     chosen = (
         ""
         if on_each_node
-        else place_tasks(requirements, [_HYPOTHETICAL_TASK_ID], nodes, now_s).nodes.get(_HYPOTHETICAL_TASK_ID, "")
+        else place_tasks(requirements, [_HYPOTHETICAL_TASK_ID], allowed, now_s).nodes.get(_HYPOTHETICAL_TASK_ID, "")
     )
     found = [
         NodeVerdict(
             node_id=node_id,
             node_name=info.node.name,
-            obstacles=tuple(_rejection_reasons(requirements, info)),
+            obstacles=(*_rejection_reasons(requirements, info), *filter(None, [excluded.get(node_id)])),
             is_next=node_id == chosen,
             tasks_of_service=info.of_service[requirements.need.service_id],
             tasks=info.tasks,

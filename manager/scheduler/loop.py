@@ -17,7 +17,9 @@ from swarmpy.manager.policy.pending_reasons import PendingReason, has_same_cause
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
+from swarmpy.manager.policy.volume_groups import VolumeGroup, volume_group
 from swarmpy.manager.policy.volume_users import held_by, holding_transfers
+from swarmpy.manager.scheduler.colocation import GroupPlacer
 from swarmpy.manager.scheduler.data_locality import held_tasks, place_near_data, predecessor_is_stopping
 from swarmpy.manager.scheduler.explain import explain_nodes
 from swarmpy.manager.scheduler.filters import NodeRequirements, accepts_tasks
@@ -27,7 +29,15 @@ from swarmpy.manager.scheduler.placement import PlacementResult, TaskPlacer, pla
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import (
+    CLUSTERS,
+    NODES,
+    SERVICE_VERSIONS,
+    SERVICES,
+    TASKS,
+    VOLUME_CLAIMS,
+    VOLUME_TRANSFERS,
+)
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.yielding import Throttle, no_throttle
@@ -76,12 +86,13 @@ class Scheduler:
         self._due: dict[str, None] = {}
         self._requirements: dict[str, NodeRequirements] = {}
         self._versions_with_affinity: set[str] = set()  # versions with an affinity for another service
+        self._waiting_members: set[str] = set()  # versions in a volume group whose tasks found no node
         self._capacity_freed = False
         self._ranking: _CachedNodeRanking | None = None
 
     async def run(self) -> None:
         """Schedule until cancelled."""
-        tables = (NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS)
+        tables = (CLUSTERS, NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS)
         await keep_watching("scheduler", self._store, self._follow, *tables)
 
     async def _follow(self, watch: Watch) -> None:
@@ -93,9 +104,10 @@ class Scheduler:
 
     def explain(self, version: ServiceVersion, *, on_each_node: bool) -> tuple[NodeVerdict, ...]:
         """Return each node's current verdict for the next task of a version."""
-        return explain_nodes(
-            self._build_requirements(version), self._node_set.nodes, self._clock.now(), on_each_node=on_each_node
-        )
+        view, requirements, now_s = self._store.view(), self._build_requirements(version), self._clock.now()
+        group = None if on_each_node else volume_group(view, version)
+        excluded = {} if group is None else GroupPlacer(view, self._node_set, requirements, group, now_s).obstacles()
+        return explain_nodes(requirements, self._node_set.nodes, now_s, on_each_node=on_each_node, excluded=excluded)
 
     def plan_moves(self, service: Service, is_stable: Callable[[str], bool] = lambda _: True) -> RebalancePlan:
         """Plan a rebalance of a service. `is_stable` returns whether a node may receive tasks."""
@@ -168,6 +180,10 @@ class Scheduler:
         # Nor does capacity that a paused update will not free.
         services = (change.after for change in commit.changes_to(SERVICES) if change.after is not None)
         self._capacity_freed |= any(service.update_status.state in PAUSED for service in services)
+        # A volume group changes with its members, their data and the swarm's defaults.
+        if self._waiting_members and any(table in commit.tables for table in (CLUSTERS, SERVICES, VOLUME_CLAIMS)):
+            self._due.update(dict.fromkeys(sorted(self._waiting_members)))
+            self._waiting_members.clear()
 
     def _handle_task_change(self, change: RowChange[Task]) -> None:
         before, after = change.before, change.after
@@ -208,52 +224,85 @@ class Scheduler:
             if not batch or requirements is None:
                 self._groups.pop(version_id, None)
                 return False
-            if batch[0].pinned_to or writable_mounts(requirements.version.task):
+            sharers = volume_group(self._store.view(), requirements.version)
+            if batch[0].pinned_to or writable_mounts(requirements.version.task) or sharers is not None:
                 batch = self._waiting_tasks(version_id)  # each has its own reason to wait, so none may hide the others
-            view = self._store.view()
-            affinities = (
-                {task.id: affinity_of(view, task) for task in batch} if has_affinity(requirements.version) else {}
-            )
-            placement = self._place_unless_held(requirements, batch, affinities)
-            await self._assign(version_id, requirements, placement, affinities if can_store_claims(view) else {})
+            placement, warnings = self._place_batch(requirements, batch, sharers)
+            if placement.waiting and sharers is not None:
+                self._waiting_members.add(version_id)
+            await self._assign(version_id, requirements, placement, warnings)
             self._handle_pending_commits(watch)
             if placement.waiting or version_id not in self._groups:
                 return False
         return True
 
+    def _place_batch(
+        self, requirements: NodeRequirements, tasks: Sequence[Task], sharers: VolumeGroup | None
+    ) -> tuple[PlacementResult, dict[str, str]]:
+        """Return nodes for tasks of one service version and, by task id, warnings about data on other nodes."""
+        view = self._store.view()
+        if sharers is not None:
+            affinities = {task.id: sharers.affinity(task) for task in tasks}
+            placement = self._place_unless_held(requirements, tasks, affinities, sharers)
+            placed = (task for task in tasks if task.id in placement.nodes)
+            return placement, {task.id: sharers.warning(task, placement.nodes[task.id]) for task in placed}
+        affinities = {task.id: affinity_of(view, task) for task in tasks} if has_affinity(requirements.version) else {}
+        placement = self._place_unless_held(requirements, tasks, affinities, None)
+        chosen = placement.nodes.items() if affinities and can_store_claims(view) else ()
+        return placement, {task_id: affinities[task_id].warning(node_id) for task_id, node_id in chosen}
+
     def _place_unless_held(
-        self, requirements: NodeRequirements, tasks: Sequence[Task], affinities: Mapping[str, VolumeNodeAffinity]
+        self,
+        requirements: NodeRequirements,
+        tasks: Sequence[Task],
+        affinities: Mapping[str, VolumeNodeAffinity],
+        sharers: VolumeGroup | None,
     ) -> PlacementResult:
         """Return nodes for the tasks that no volume transfer holds."""
         held = held_tasks(self._store.view(), tasks)
         if not held:
-            return self._choose_nodes(requirements, tasks, affinities)
+            return self._choose_nodes(requirements, tasks, affinities, sharers)
         held_ids = set(chain.from_iterable(held.values()))
         others = [task for task in tasks if task.id not in held_ids]
-        placement = self._choose_nodes(requirements, others, affinities) if others else PlacementResult({})
+        placement = self._choose_nodes(requirements, others, affinities, sharers) if others else PlacementResult({})
         return PlacementResult(placement.nodes, {**placement.waiting, **held})
 
     def _choose_nodes(
-        self, requirements: NodeRequirements, tasks: Sequence[Task], affinities: Mapping[str, VolumeNodeAffinity]
+        self,
+        requirements: NodeRequirements,
+        tasks: Sequence[Task],
+        affinities: Mapping[str, VolumeNodeAffinity],
+        sharers: VolumeGroup | None,
     ) -> PlacementResult:
-        """Return nodes for tasks of one service version. Tasks that need the node with their volume data are placed
-        first.
+        """Return nodes for tasks of one service version: near their own data, else with their volume group, else by
+        the service's strategy.
         """
         is_exclusive = not requirements.is_start_first and writable_mounts(requirements.version.task)
         if is_exclusive and predecessor_is_stopping(self._node_set, requirements):
             message = f"waits for the tasks of the removed service {requirements.version.name} to stop"
             reason = PendingReason(message, (Reason.WAITING_FOR_VOLUME,))
             return PlacementResult({}, {reason: [task.id for task in tasks]})
-        if not any(affinity.claims for affinity in affinities.values()):
+        if sharers is None and not any(affinity.claims for affinity in affinities.values()):
             return self._spread(requirements, tasks, is_whole_group=bool(affinities))
-        near = place_near_data(self._store.view(), self._node_set, requirements, tasks, affinities)
-        for task_id, node_id in near.nodes.items():
+        view, together = self._store.view(), PlacementResult({})
+        near = place_near_data(view, self._node_set, requirements, tasks, affinities)
+        others = self._take(requirements, tasks, near)
+        if others and sharers is not None:
+            placer = GroupPlacer(view, self._node_set, requirements, sharers, self._clock.now())
+            together = placer.place(others, affinities)
+            others = self._take(requirements, others, together)
+        spread = self._spread(requirements, others, is_whole_group=True) if others else PlacementResult({})
+        return PlacementResult(
+            {**near.nodes, **together.nodes, **spread.nodes}, {**near.waiting, **together.waiting, **spread.waiting}
+        )
+
+    def _take(self, requirements: NodeRequirements, tasks: Sequence[Task], placement: PlacementResult) -> list[Task]:
+        """Count a partial placement on its nodes, and return the tasks that it leaves undecided."""
+        for task_id, node_id in placement.nodes.items():
             self._node_set.place(task_id, node_id, requirements.need)
         self._ranking = None
-        decided = {*near.nodes, *chain.from_iterable(near.waiting.values())}
-        others = [task for task in tasks if task.id not in decided]
-        spread = self._spread(requirements, others, is_whole_group=True) if others else PlacementResult({})
-        return PlacementResult({**near.nodes, **spread.nodes}, {**near.waiting, **spread.waiting})
+        decided = {*placement.nodes, *chain.from_iterable(placement.waiting.values())}
+        return [task for task in tasks if task.id not in decided]
 
     def _spread(
         self, requirements: NodeRequirements, tasks: Sequence[Task], *, is_whole_group: bool
@@ -340,11 +389,7 @@ class Scheduler:
         return active_policy(service).order is UpdateOrder.START_FIRST or release_stage(service).has_canaries
 
     async def _assign(
-        self,
-        version_id: str,
-        requirements: NodeRequirements,
-        placement: PlacementResult,
-        affinities: Mapping[str, VolumeNodeAffinity],
+        self, version_id: str, requirements: NodeRequirements, placement: PlacementResult, warnings: Mapping[str, str]
     ) -> None:
         group = self._groups[version_id]
         for task_id, node_id in placement.nodes.items():
@@ -367,7 +412,7 @@ class Scheduler:
             for task_id in task_ids
             if self._reason_differs(task_id, reason, exact=exact)
         ]
-        changes = [_assign_tasks(dict(batch), affinities) for batch in _chunks(chosen)]
+        changes = [_assign_tasks(dict(batch), warnings) for batch in _chunks(chosen)]
         changes += [_store_pending_reasons(dict(batch)) for batch in _chunks(waiting)]
         skipped: list[str] = []
         for start in range(0, len(changes), MAX_CONCURRENT_WRITES):
@@ -410,9 +455,7 @@ def _may_unblock_tasks(change: RowChange[Node]) -> bool:
     return (before.state, before.spec, before.description) != (after.state, after.spec, after.description)
 
 
-def _assign_tasks(
-    nodes: Mapping[str, str], affinities: Mapping[str, VolumeNodeAffinity]
-) -> Callable[[Transaction], list[str]]:
+def _assign_tasks(nodes: Mapping[str, str], warnings: Mapping[str, str]) -> Callable[[Transaction], list[str]]:
     """Return a transaction function that assigns the tasks and returns the ids of those it had to skip."""
 
     def change(tx: Transaction) -> list[str]:
@@ -425,14 +468,13 @@ def _assign_tasks(
             if held_by(tx, transfers, task):  # since the node was chosen
                 skipped.append(task_id)
                 continue
-            warning = affinities[task_id].warning(node_id) if task_id in affinities else ""
             assigned = msgspec.structs.replace(
                 task,
                 node_id=node_id,
                 state=TaskState.ASSIGNED,
                 pending_reason="",
                 pending_causes=(),
-                volume_warning=warning,
+                volume_warning=warnings.get(task_id, ""),
             )
             tx.update(TASKS, assigned)
         return skipped

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from swarmpy.manager.policy.rebalance import RebalancePlan, is_rebalancing
+from swarmpy.manager.policy.volume_groups import volume_group
 from swarmpy.manager.scheduler.balance import RebalanceNode, build_balance_tree
 from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason, remaining_capacity
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet
@@ -56,6 +57,8 @@ def plan_rebalance(
     kept = describe_local_data(service.spec.task)
     if kept and service.spec.task.placement.volume_affinity is not VolumeAffinity.NONE:
         return RebalancePlan(note=f"its tasks stay with their data, because each node has its own copy of {kept}")
+    if (group := volume_group(view, requirements.version)) is not None:
+        return RebalancePlan(note=f"its tasks stay with the services that share the volume {group.volume}")
     moves = compute_moves(
         requirements, nodes_after_moves(view, node_set), view.find(TASKS, "service_id", service.id), now_s, is_stable
     )

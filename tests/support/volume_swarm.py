@@ -14,7 +14,7 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, VOLUME_CLAIM
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.spec import Mount, Placement, Resources, UpdateConfig
-from swarmpy.model.states import Availability, MountType, UpdateOrder
+from swarmpy.model.states import Availability, Defaults, MountType, UpdateOrder
 from tests.support.clock import FakeClock
 from tests.support.cluster import FakeCluster, random_source, run_control_loops, service_spec
 from tests.support.store import put, running_store
@@ -39,7 +39,7 @@ class Swarm(FakeCluster):
 
     def __init__(self, store):
         super().__init__(store, FakeClock(), with_scheduler=False)
-        self.recorder = VolumeClaimRecorder(store)
+        self.recorder, self.scheduler = VolumeClaimRecorder(store), Scheduler(store, self.clock)
 
     async def deploy(self, spec, service_id=""):
         await self.clock.advance(1)
@@ -66,6 +66,11 @@ class Swarm(FakeCluster):
         await self.store.update(lambda tx: tx.update(CLUSTERS, replace(cluster, feature_level=level)))
         await self.settle()
 
+    async def set_defaults(self, defaults):
+        cluster = self.store.view().get(CLUSTERS, "cluster")
+        await put(self.store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=defaults)))
+        await self.settle()
+
     def nodes(self, service_id="db"):
         return [task.node_id for task in self.running(service_id)]
 
@@ -77,16 +82,16 @@ class Swarm(FakeCluster):
 
 
 @asynccontextmanager
-async def three_nodes(level=features.LEVEL):
+async def three_nodes(level=features.LEVEL, defaults=Defaults.DOCKER):
     async with running_store() as store:
-        swarm = Swarm(store)
-        await put(store, CLUSTERS, Cluster(id="cluster", feature_level=level, spec=ClusterSpec(task_history_limit=2)))
+        swarm, spec = Swarm(store), ClusterSpec(task_history_limit=2, defaults=defaults)
+        await put(store, CLUSTERS, Cluster(id="cluster", feature_level=level, spec=spec))
         await swarm.add_nodes("a", "b", "c")
         for node in list(store.view().all(NODES)):
             description = replace(node.description, hostname=node.id, resources=Resources(memory_bytes=100))
             await put(store, NODES, replace(node, description=description))
         orchestrator = Orchestrator(store, clock=swarm.clock, random_bytes=random_source())
-        async with run_control_loops(orchestrator, Scheduler(store, swarm.clock), TaskReaper(store), swarm.recorder):
+        async with run_control_loops(orchestrator, swarm.scheduler, TaskReaper(store), swarm.recorder):
             yield swarm
 
 

@@ -1,0 +1,361 @@
+"""Volume groups: where the services that share local volumes belong, so that they see the same files. Pure.
+
+This is a safe default. A group is derived from the services' mounts, tasks and volume claims, and is not stored. It
+only guides new tasks, and a slot's own data comes first, so no running task and no replica with data is moved.
+
+A slot that has written to a shared volume *leads*: its own volume affinity decides whether it may leave the node.
+Every other slot *follows*: it goes where the data is. Take `app`, which writes to `media`, and `nginx`, which reads it:
+
+    event                      app                                 nginx
+    the first deploy           gets a node that suits both: node1  follows app's task
+    an update                  returns to its data                 follows the data
+    node1 fails                starts on node2, and reports that   waits until app has run on node2, then follows
+    the same, with `require`   waits for node1                     waits for node1
+
+So a follower never starts on an empty volume unless a leader has done so, which raises the issue `data_left_behind`.
+The group is *tied* to its node, and no leader leaves, if any of its slots must wait for that node or no other node
+suits all its services.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from functools import cached_property
+
+from swarmpy.manager.policy.volume_affinity import (
+    VolumeNodeAffinity,
+    affinity_with,
+    has_affinity,
+    implied_claims,
+    is_orphaned,
+)
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service, ServiceVersion, version_id
+from swarmpy.model.shared_volumes import START_NODES_LABEL, shareable_mounts
+from swarmpy.model.spec import STACK_LABEL, Mount
+from swarmpy.model.states import Availability, NodeState
+from swarmpy.model.task import Task
+from swarmpy.model.volume import OWNER_LABEL
+from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
+
+
+class VolumeGroup:
+    """The group of one service version, as seen from that version. It is valid as long as its view.
+
+    Attributes:
+        services: the members by case-folded name, including the version's own service.
+        shared: the volumes that tie the members together.
+    """
+
+    def __init__(
+        self, view: StoreView, version: ServiceVersion, services: Mapping[str, Service], shared: Collection[str]
+    ) -> None:
+        self._view, self._version = view, version
+        self.services, self.shared = services, frozenset(shared)
+        self._own_volumes = sorted(self.shared.intersection(shareable_mounts(version.task)))
+        self._ties: dict[str, bool] = {}
+
+    @property
+    def volume(self) -> str:
+        """A shared volume that the version mounts, for messages."""
+        return self._own_volumes[0]
+
+    @cached_property
+    def placed_tasks(self) -> list[Task]:
+        """The members' wanted tasks that have a node and mount a shared volume."""
+
+        def mounts_one(task: Task) -> bool:
+            version = self._view.get(SERVICE_VERSIONS, task.service_version_id)
+            return version is not None and not self.shared.isdisjoint(shareable_mounts(version.task))
+
+        return [task for _, task in self._tasks if task.is_wanted and task.node_id and mounts_one(task)]
+
+    @cached_property
+    def data(self) -> list[VolumeClaim]:
+        """The claims on the data that the version's tasks follow, newest first.
+
+        That is the data in their own shared volumes or, if those have none, in the rest of the group's.
+        """
+        for volumes in (self._own_volumes, self.shared):
+            if claims := [claim for volume in volumes for claim in self._current(volume) if not claim.is_released]:
+                return sorted(claims, key=lambda claim: (claim.used_at, claim.id), reverse=True)
+        return []
+
+    def homes(self) -> list[set[str]]:
+        """Return the nodes for a task that does not return to data of its own, as sets of ids, best first."""
+        private = (claim for claim in self.claims if claim.service in self.services and claim.source not in self.shared)
+        tiers = (
+            {claim.node_id for claim in self.data},
+            {task.node_id for task in self.placed_tasks},
+            {claim.node_id for claim in private if not claim.is_released},
+        )
+        return [found for tier in tiers if (found := {node_id for node_id in tier if not self._is_away(node_id)})]
+
+    @cached_property
+    def is_data_away(self) -> bool:
+        """Whether there is data to follow, and all its nodes are down, drained or removed."""
+        return bool(self.data) and all(self._is_away(claim.node_id) for claim in self.data)
+
+    def awaited_node(self) -> Node | None:
+        """Return the unavailable node to which a group without shared data is tied, as by a database's socket."""
+        node_ids = () if self.data or self.homes() else sorted({task.node_id for _, task in self._tasks})
+        nodes = (self._view.get(NODES, node_id) for node_id in node_ids)
+        return next((node for node in nodes if node and self._is_away(node.id) and self._is_tied(node.id)), None)
+
+    def stranded_data(self, node_id: str) -> VolumeClaim | None:
+        """Return a claim on the data that followers would wait for if they lost this node; None if it would move."""
+        is_only_here = bool(self.data) and all(claim.node_id == node_id for claim in self.data)
+        return self.data[0] if is_only_here and not self._data_will_move else None
+
+    def leads(self, affinity: VolumeNodeAffinity) -> bool:
+        """Return whether a slot with this affinity has written to a shared volume."""
+        return any(claim.source in self.shared for claim in affinity.claims)
+
+    def affinity(self, task: Task) -> VolumeNodeAffinity:
+        """Return a task's volume affinity as a member. It binds the task if the group is tied to its node."""
+        own = affinity_with(self._view, task, self._version)
+        claims = tuple(claim for claim in own.latest if not self._is_outdated(claim))
+        binding = tuple(claim for claim in claims if claim in own.binding)
+        binding = binding or tuple(claim for claim in claims if self._holds_back(claim))
+        affinity = VolumeNodeAffinity(claims, binding, own.reported)
+        if binding or self.leads(affinity) or not self.is_data_away or self._data_will_move:
+            return affinity
+        data = tuple(self.data)
+        return VolumeNodeAffinity(data, data, data)
+
+    def warning(self, task: Task, node_id: str) -> str:
+        """Return what `service ps` shows for a task on this node; empty if it misses no data and no other member."""
+        own = affinity_with(self._view, task, self._version)
+        if warning := own.warning(node_id):
+            return warning
+        for volume in self._own_volumes:
+            claims = self._current(volume)
+            is_lacking = claims and all(claim.node_id != node_id for claim in claims)
+            if is_lacking and not any(claim.source == volume for claim in own.claims):
+                return f"its shared volume {volume} has its data on node {claims[0].node_name}"
+        return ""
+
+    def _is_in_use(self, claim: VolumeClaim) -> bool:
+        """Return whether the claim's slot has a wanted task, and still writes to its volume."""
+        return _slot(claim) in self._wanted_slots and _writes(self.services[claim.service], claim.source)
+
+    def displaced_with(self, left: VolumeClaim) -> Iterator[VolumeClaim]:
+        """Yield the other members' claims on a copy that a leader has left behind, unless their slots stay with it.
+
+        Once those are released, a job or a removed replica that comes back follows the leader, not the old copy.
+        """
+        for claim in self.claims if left.source in self.shared else ():
+            is_same_copy = (claim.source, claim.node_id) == (left.source, left.node_id) and claim.id != left.id
+            if not is_same_copy or claim.service not in self.services or self._waits_for(*_slot(claim), claim.node_id):
+                continue
+            if self._is_away(claim.node_id) or not self._is_in_use(claim):
+                yield claim
+
+    @cached_property
+    def claims(self) -> list[VolumeClaim]:
+        """The claim of each slot, of a member or a removed service, on its newest data in each volume; newest first."""
+        view, specs = self._view, (service.spec for service in self.services.values())
+        volumes = self.shared.union(*(shareable_mounts(spec.task) for spec in specs))
+        known = {claim.id: claim for volume in volumes for claim in view.find(VOLUME_CLAIMS, "volume", volume)}
+        for claim in (claim for _, task in self._tasks for claim in implied_claims(view, task)):
+            if claim.source in volumes and (claim.id not in known or known[claim.id].used_at < claim.used_at):
+                known[claim.id] = claim
+        newest: dict[tuple[str, int, str], VolumeClaim] = {}
+        for claim in sorted(known.values(), key=lambda claim: (claim.used_at, claim.id), reverse=True):
+            if claim.has_data and (claim.service in self.services or is_orphaned(view, claim)):
+                newest.setdefault((*_slot(claim), claim.source), claim)
+        return list(newest.values())
+
+    def _current(self, volume: str) -> list[VolumeClaim]:
+        return self._current_by_volume.get(volume, [])
+
+    @cached_property
+    def _current_by_volume(self) -> dict[str, list[VolumeClaim]]:
+        """The claims on the copies that are in use or, without any, on the copy that was used last; newest first."""
+        found: dict[str, list[VolumeClaim]] = {}
+        for claim in self.claims:
+            found.setdefault(claim.source, []).append(claim)
+        for volume, claims in found.items():
+            claims = [claim for claim in claims if claim.service in self.services] or claims
+            in_use = [claim for claim in claims if self._is_in_use(claim)]
+            found[volume] = in_use or [claim for claim in claims if claim.node_id == claims[0].node_id]
+        return found
+
+    @cached_property
+    def _tasks(self) -> list[tuple[str, Task]]:
+        """The tasks of the members and of their hooks, each with its member's name."""
+        view = self._view
+        return [
+            (name, task)
+            for name, member in self.services.items()
+            for service in (member, *view.find(SERVICES, "name", hook_job_name(name)))
+            for task in view.find(TASKS, "service_id", service.id)
+        ]
+
+    @cached_property
+    def _wanted_slots(self) -> set[tuple[str, int]]:
+        return {(name, task.slot) for name, task in self._tasks if task.is_wanted}
+
+    @cached_property
+    def _data_will_move(self) -> bool:
+        """Whether a leader is free to start on another node. Its followers then need not wait for the old one."""
+        return any(self._is_in_use(claim) and not self._is_tied(claim.node_id) for claim in self.data)
+
+    def _is_outdated(self, claim: VolumeClaim) -> bool:
+        """Return whether to ignore a claim that a slot has released or inherited, because the group is elsewhere."""
+        is_own = claim.service == owner_name(self._version.name).casefold()
+        if claim.source not in self.shared or (is_own and not claim.is_released):
+            return False
+        nodes = {
+            one.node_id for one in self._current(claim.source) if one.service in self.services and not one.is_released
+        }
+        if claim.is_released:
+            nodes = nodes or {task.node_id for task in self.placed_tasks}
+        return bool(nodes) and claim.node_id not in nodes
+
+    def _holds_back(self, claim: VolumeClaim) -> bool:
+        """Return whether a slot must stay with its own data for the group's sake. New constraints override that."""
+        node = self._view.get(NODES, claim.node_id)
+        is_excluded = node is not None and explain_placement_mismatch(self._version.task.placement, node) is not None
+        return (
+            claim.source in self.shared and not claim.is_released and not is_excluded and self._is_tied(claim.node_id)
+        )
+
+    def _is_tied(self, node_id: str) -> bool:
+        if node_id not in self._ties:
+            stored = (claim for name in self.services for claim in self._view.find(VOLUME_CLAIMS, "service", name))
+            slots = {_slot(claim) for claim in stored if claim.node_id == node_id}
+            slots.update((name, task.slot) for name, task in self._tasks if task.node_id == node_id)
+            self._ties[node_id] = self._is_only_node(node_id) or any(self._waits_for(*one, node_id) for one in slots)
+        return self._ties[node_id]
+
+    def _waits_for(self, name: str, slot: int, node_id: str) -> bool:
+        """Return whether a member's slot waits for a node by its own volume affinity."""
+        service = self.services[name]
+        version = self._view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+        task = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
+        binding = () if version is None else affinity_with(self._view, task, version).binding
+        return any(claim.node_id == node_id for claim in binding)
+
+    def _is_only_node(self, node_id: str) -> bool:
+        """Return whether a node meets the constraints and platforms of all members, and no other available one does."""
+
+        def suits_all(node: Node) -> bool:
+            placements = (service.spec.task.placement for service in self.services.values())
+            return all(explain_placement_mismatch(placement, node) is None for placement in placements)
+
+        node = self._view.get(NODES, node_id)
+        others = (one for one in self._view.all(NODES) if one.id != node_id and not self._is_away(one.id))
+        return node is not None and suits_all(node) and not any(map(suits_all, others))
+
+    def _is_away(self, node_id: str) -> bool:
+        node = self._view.get(NODES, node_id)
+        if node is None:
+            return True
+        return node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN or is_shutting_down(node)
+
+
+def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None:
+    """Return the group of a service version, or None if it has none. A hook counts as its service.
+
+    A service is a group by itself while a deploy has yet to create the others, or if it reads data that a removed
+    service or a transfer has left in a volume.
+    """
+    mounts = shareable_mounts(version.task)
+    if not mounts or not cluster_spec(view).has_safe_defaults:
+        return None
+    service = next(iter(view.find(SERVICES, "name", owner_name(version.name))), None)
+    if service is None or service.spec.mode.kind.is_global:
+        return None
+    services, users = _connected(view, service, mounts)
+    is_announced = START_NODES_LABEL in service.spec.labels
+    shared = {volume for volume, count in users.items() if count > 1}
+    for volume in mounts.keys() & users.keys():
+        claims = view.find(VOLUME_CLAIMS, "volume", volume) if mounts[volume].read_only else ()
+        if (is_announced and len(services) == 1) or any(one.has_data and is_orphaned(view, one) for one in claims):
+            shared.add(volume)
+    return VolumeGroup(view, version, services, shared) if shared else None
+
+
+def group_of_service(view: StoreView, service: Service) -> VolumeGroup | None:
+    """Return the group of a service's current version."""
+    version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    return None if version is None else volume_group(view, version)
+
+
+def placement_affinity(view: StoreView, task: Task, version: ServiceVersion | None = None) -> VolumeNodeAffinity:
+    """Return the volume affinity by which a task is placed: its own, or that of a member of its group.
+
+    Args:
+        version: the version that the task would have; by default its own.
+    """
+    version = version or view.get(SERVICE_VERSIONS, task.service_version_id)
+    if version is None:
+        return VolumeNodeAffinity()
+    group = volume_group(view, version)
+    return affinity_with(view, task, version) if group is None else group.affinity(task)
+
+
+def stays_with_volumes(view: StoreView, version: ServiceVersion) -> bool:
+    """Return whether the tasks of a version belong on the node with their own data, or with their group."""
+    return has_affinity(version) or volume_group(view, version) is not None
+
+
+def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: VolumeClaim) -> bool:
+    """Return whether a claim that binds a task belongs to a leader with a wanted task, which alone may release it."""
+    name = owner_name(service_name).casefold()
+    if claim.service == name and (claim.slot == task.slot or is_hook_job(service_name)):
+        return False
+    writers = (one for one in view.find(SERVICES, "name", claim.service) if _writes(one, claim.source))
+    return any(other.is_wanted for one in writers for other in view.find(TASKS, "place", f"{one.id}/{claim.slot}"))
+
+
+def _writes(service: Service, volume: str) -> bool:
+    mount = shareable_mounts(service.spec.task).get(volume)
+    return mount is not None and not mount.read_only
+
+
+def _connected(
+    view: StoreView, service: Service, mounts: Mapping[str, Mount]
+) -> tuple[dict[str, Service], Counter[str]]:
+    """Return a service and all that are connected to it by volumes, and the number of users of each volume."""
+    own_name = service.name.casefold()
+    services, users = {own_name: service}, Counter[str]()
+    pending, seen = list(mounts.values()), set()
+    while pending:
+        mount = pending.pop()
+        if mount.source in seen:
+            continue
+        seen.add(mount.source)
+        if _is_remote(view, mount.source):
+            continue
+        users[mount.source] += mount.source in mounts
+        for other in view.find(SERVICES, "volume", mount.source):
+            name, other_mounts = other.name.casefold(), shareable_mounts(other.spec.task)
+            if name != own_name and not is_hook_job(name) and _is_same_volume(mount, other_mounts[mount.source]):
+                users[mount.source] += 1
+                if name not in services:
+                    services[name] = other
+                    pending += other_mounts.values()
+    return services, users
+
+
+def _is_remote(view: StoreView, volume: str) -> bool:
+    """Return whether a node runs a task with this volume but does not have it, so that it is on a file server."""
+    tasks = (view.get(TASKS, claim.task_id) for claim in view.find(VOLUME_CLAIMS, "volume", volume) if claim.is_void)
+    return any(task is not None and task.occupies_node for task in tasks)
+
+
+def _is_same_volume(one: Mount, other: Mount) -> bool:
+    """Return whether two mounts of one name can share it. Nodes keep a deployer from using another stack's volume."""
+    stacks = {mount.labels.get(OWNER_LABEL) or mount.labels.get(STACK_LABEL) for mount in (one, other)} - {None}
+    return len(stacks) < 2 or not any(OWNER_LABEL in mount.labels for mount in (one, other))
+
+
+def _slot(claim: VolumeClaim) -> tuple[str, int]:
+    return claim.service, claim.slot

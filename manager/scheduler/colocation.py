@@ -1,0 +1,146 @@
+"""Placement of tasks next to the services with which they share local volumes. Pure.
+
+A task whose group's node is full, paused or restarting waits, since that passes. It runs apart only if the specs
+themselves rule the node out: by a constraint, a limit per node, a host port, or the group's own reservations. A deploy
+warns of those cases.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from swarmpy.manager.policy.pending_reasons import PendingReason
+from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
+from swarmpy.manager.policy.volume_groups import VolumeGroup
+from swarmpy.manager.scheduler.data_locality import unavailable_reason
+from swarmpy.manager.scheduler.filters import STATIC_FILTERS, NodeRequirements, check_ready, rejection_reason
+from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskAllocation
+from swarmpy.manager.scheduler.placement import PlacementResult, place_on_predecessor_nodes, place_tasks
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import is_hook_job, owner_name
+from swarmpy.model.shared_volumes import can_run_on, covers, start_nodes, total_reservations
+from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
+
+
+class GroupPlacer:
+    """Places one batch of a group member's tasks. The node set is not changed.
+
+    Args:
+        now_s: wall-clock seconds, as for `place_tasks`.
+    """
+
+    def __init__(
+        self, view: StoreView, node_set: NodeSet, requirements: NodeRequirements, group: VolumeGroup, now_s: float
+    ) -> None:
+        self._view, self._node_set, self._requirements = view, node_set, requirements
+        self._group, self._now_s = group, now_s
+        self._chosen: dict[str, str] = {}
+
+    def place(self, tasks: Sequence[Task], affinities: Mapping[str, VolumeNodeAffinity]) -> PlacementResult:
+        """Place tasks that do not return to data of their own, or make them wait. Omitted tasks may go anywhere."""
+        if (node := self._group.awaited_node()) is not None and node.id in self._node_set.nodes:
+            return PlacementResult({}, {self._waiting_for_node(self._node_set.nodes[node.id]): [t.id for t in tasks]})
+        waiting: dict[PendingReason, list[str]] = {}
+        if self._group.is_data_away:
+            if followers := [task.id for task in tasks if not self._group.leads(affinities[task.id])]:
+                waiting[self._waiting_for_leader()] = followers
+            tasks = [task for task in tasks if self._group.leads(affinities[task.id])]
+        for node_ids in self._candidates() if tasks else ():
+            self._assign(tasks, node_ids)
+            if not (tasks := [task for task in tasks if task.id not in self._chosen]):
+                break
+            if blocked := self._blocked_node(node_ids, tasks):
+                waiting[self._waiting_for_node(blocked)] = [task.id for task in tasks]
+                break
+        return PlacementResult(self._chosen, waiting)
+
+    def obstacles(self) -> dict[str, str]:
+        """Return, by node id, why the group keeps a new replica off a node."""
+        if self._group.is_data_away:
+            return dict.fromkeys(self._node_set.nodes, self._waiting_for_leader().message)
+        for node_ids in self._candidates():
+            infos = [self._node_set.nodes[node_id] for node_id in sorted(node_ids)]
+            has_room = any(rejection_reason(self._requirements, info) is None for info in infos)
+            if has_room or self._blocked_node(node_ids, ()):
+                text = f"the services that share volume {self._group.volume} belong on node {infos[0].node.name}"
+                return dict.fromkeys(self._node_set.nodes.keys() - node_ids, text)
+        return {}
+
+    def _candidates(self) -> Iterator[set[str]]:
+        """Yield the sets of nodes to try in turn: those that the group has, and then a new one."""
+        tried: set[str] = set()
+        for home in self._group.homes():
+            if node_ids := {node_id for node_id in home - tried if node_id in self._node_set.nodes}:
+                tried |= node_ids
+                yield node_ids
+        if node_id := self._new_home(tried):
+            yield {node_id}
+
+    def _new_home(self, tried: Collection[str]) -> str:
+        """Return the node that suits most of the group, including the members that have no tasks yet; empty if none."""
+        specs = [service.spec for service in self._group.services.values()]
+        reserved = total_reservations(specs)
+        advised = start_nodes(self._group.services[owner_name(self._requirements.version.name).casefold()].spec.labels)
+        by_merit: dict[tuple[int, bool, bool], dict[str, NodeInfo]] = {}
+        for node_id, info in self._node_set.nodes.items():
+            if node_id not in tried and rejection_reason(self._requirements, info) is None:
+                suited = sum(can_run_on(spec, info.node) for spec in specs)
+                merit = (suited, node_id in advised, covers(info.nano_cpus, info.memory_bytes, reserved))
+                by_merit.setdefault(merit, {})[node_id] = info
+        if not by_merit:
+            return ""
+        return place_tasks(self._requirements, ["first"], by_merit[max(by_merit)], self._now_s).nodes.get("first", "")
+
+    def _assign(self, tasks: Sequence[Task], node_ids: Collection[str]) -> None:
+        """Spread tasks over these nodes. A task may use the capacity of the task that it replaces."""
+        nodes = {node_id: self._node_set.nodes[node_id] for node_id in node_ids}
+        placement = place_tasks(self._requirements, [task.id for task in tasks], nodes, self._now_s)
+        predecessors: dict[str, TaskAllocation] = {}
+        for task in (task for task in tasks if task.id not in placement.nodes):
+            for other in self._view.find(TASKS, "place", task.place_key):
+                allocation = self._node_set.allocation(other.id)
+                if allocation is not None and allocation.info.node.id in nodes:
+                    predecessors[task.id] = allocation
+        self._chosen.update(place_on_predecessor_nodes(self._requirements, placement, predecessors).nodes)
+
+    def _blocked_node(self, node_ids: Collection[str], tasks: Sequence[Task]) -> NodeInfo | None:
+        """Return a node that would take one of these tasks if it were available and ran nothing but the group."""
+        alone = {node_id: _emptied(self._node_set.nodes[node_id]) for node_id in sorted(node_ids)}
+        counted = {task.place_key for task in tasks}
+        for task in self._group.placed_tasks:
+            allocation = self._node_set.allocation(task.id)
+            if allocation is not None and task.node_id in alone and task.place_key not in counted:
+                counted.add(task.place_key)  # during an update, a slot has two tasks
+                alone[task.node_id].count(allocation.need, 1)
+        for node_id, count in Counter(self._chosen.values()).items():
+            for _ in range(count if node_id in alone else 0):
+                alone[node_id].count(self._requirements.need, 1)
+        # A hook waits for capacity in any case: a migration of an empty volume must not succeed.
+        filters = STATIC_FILTERS if is_hook_job(self._requirements.version.name) else self._requirements.filters
+        for node_id, info in alone.items():
+            if not any(test(self._requirements, info) for test in filters if test is not check_ready):
+                return self._node_set.nodes[node_id]
+        return None
+
+    def _waiting_for_node(self, info: NodeInfo) -> PendingReason:
+        planned = info.copy()
+        for node_id in self._chosen.values():
+            if node_id == info.node.id:
+                planned.count(self._requirements.need, 1)
+        obstacle = rejection_reason(self._requirements, planned) or PendingReason("the node is shutting down", ())
+        detail = "its swarmpyd is restarting" if info.node.is_restarting else unavailable_reason(info) or obstacle
+        message = f"waits for node {info.node.name}, where it shares volume {self._group.volume}: {detail}"
+        return PendingReason(message, (Reason.WAITING_FOR_VOLUME, *obstacle.causes))
+
+    def _waiting_for_leader(self) -> PendingReason:
+        claim = self._group.data[0]
+        message = f"waits for node {claim.node_name}, or for a service that writes to {claim.label} to start on another"
+        return PendingReason(message, (Reason.WAITING_FOR_VOLUME,))
+
+
+def _emptied(info: NodeInfo) -> NodeInfo:
+    resources = info.node.description.resources
+    return NodeInfo(info.node, resources.nano_cpus, resources.memory_bytes, generic=Counter(resources.generic))
