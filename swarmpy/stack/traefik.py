@@ -21,12 +21,12 @@ def route_suggestions(services: Iterable[StackService]) -> Iterator[str]:
         labels = {key.lower(): value for key, value in (spec.task.container.labels | spec.labels).items()}
         if spec.routes or labels.get("traefik.enable", "").lower() == "false":
             continue
-        if routes := dict.fromkeys(_routes(labels)):
-            hint = f"services.{service.short} can do without Traefik: x-swarmpy: {{routes: [{', '.join(routes)}]}}"
-            yield "; ".join((hint, *_differences(labels)))
+        if quoted := dict.fromkeys(f'"{route}"' for route in routes(labels, "PORT")):
+            hint = f"services.{service.short} can do without Traefik: x-swarmpy: {{routes: [{', '.join(quoted)}]}}"
+            yield "; ".join((hint, *differences(labels)))
 
 
-def _differences(labels: Mapping[str, str]) -> Iterator[str]:
+def differences(labels: Mapping[str, str]) -> Iterator[str]:
     """Yield what Traefik does for a service, and the suggested routes would not."""
     settings = [setting for backend in _backends(labels).values() for setting in backend.items()]
     if any(key.startswith("sticky.cookie.") for key, _ in settings):
@@ -48,27 +48,27 @@ def _backends(labels: Mapping[str, str]) -> dict[str, dict[str, str]]:
     return backends
 
 
-def _target(settings: Mapping[str, str]) -> str:
-    """Return the `PORT[,OPTION...]` for a Traefik service. The port is `PORT` if its settings have none."""
+def _target(settings: Mapping[str, str], default_port: str) -> str:
+    """Return the `PORT[,OPTION...]` for a Traefik service."""
     port = settings.get("server.port", "")
     has_cookie = any(key.startswith("sticky") for key in settings)
     is_sticky = has_cookie and "false" not in (settings.get("sticky"), settings.get("sticky.cookie"))
     scheme = ",scheme=https" if settings.get("server.scheme") == "https" else ""
-    return f"{port if port.isdecimal() else 'PORT'}{',sticky' if is_sticky else ''}{scheme}"
+    return f"{port if port.isdecimal() else default_port}{',sticky' if is_sticky else ''}{scheme}"
 
 
-def _routes(labels: Mapping[str, str]) -> Iterator[str]:
-    """Yield quoted routes."""
-    targets = {name: _target(settings) for name, settings in _backends(labels).items()}
+def routes(labels: Mapping[str, str], default_port: str) -> Iterator[str]:
+    """Yield the routes for a service's labels, whose keys must be in lower case."""
+    targets = {name: _target(settings, default_port) for name, settings in _backends(labels).items()}
     distinct = set(targets.values())
-    default_target = distinct.pop() if len(distinct) == 1 else "PORT"
+    default_target = distinct.pop() if len(distinct) == 1 else default_port
     for key, rule in labels.items():
         if router := _RULE_LABEL.fullmatch(key):
             backend = labels.get(f"traefik.http.routers.{router[1]}.service", "").lower()
             if backend.endswith("@internal"):  # Traefik's own dashboard or API
                 continue
             target = targets.get(backend.partition("@")[0], default_target)
-            yield from (f'"{address}:{target}"' for address in _addresses(rule))
+            yield from (f"{address}:{target}" for address in _addresses(rule))
 
 
 def _addresses(rule: str) -> list[str]:

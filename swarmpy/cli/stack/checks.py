@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.data import fetch_existing_data
+from swarmpy.cli.stack.discovery import check_discovery
 from swarmpy.cli.stack.networks import check_external
 from swarmpy.cli.stack.preparation import check_volumes
+from swarmpy.cli.stack.shared_volumes import check_shared_volumes, with_start_nodes
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.warning_format import format_warnings
@@ -32,14 +35,16 @@ async def check_stack(
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
     expected = await request.images.expect(client, request.desired)
-    await admit_stack(session, client, name, expected, request.data, existing, resolver, prune=request.prune)
+    admitted = await admit_stack(session, client, name, expected, request.data, existing, resolver, prune=request.prune)
     await check_volumes(client, name, request.desired, existing)
     await fetch_existing_data(client, request.data)
     if request.desired.networks:
         check_external(request.desired, await client.networks.list())
+    start_nodes = await check_shared_volumes(session, client, admitted.services, existing, found)
+    await check_discovery(session, client, with_start_nodes(admitted, start_nodes).services, existing, found)
     if request.strict:
         found.make_strict()
     found.raise_if_any()
     for warning in format_warnings(found.warnings):
         session.warn(f"Warning: {warning}")
-    return request
+    return replace(request, desired=with_start_nodes(request.desired, start_nodes))

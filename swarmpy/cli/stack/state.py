@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.client import ServiceFilter, TaskFilter
@@ -24,3 +25,15 @@ async def fetch_stack_state(client: Client, name: str) -> tuple[list[Service], l
     short = tuple(one.service.id for one in found if one.status.running < one.status.desired)
     tasks = await client.tasks.list(TaskFilter(service_ids=short)) if short else []
     return [one.service for one in found], tasks
+
+
+async def task_nodes(client: Client, services: Iterable[Service]) -> dict[str, set[str]]:
+    """Return, by service name, the ids of the nodes that have wanted tasks of these services."""
+    from swarmpy.client import TaskFilter
+
+    names = {service.id: service.name for service in services}
+    found: dict[str, set[str]] = {}
+    for task in await client.tasks.list(TaskFilter(service_ids=tuple(names))) if names else ():
+        if task.is_wanted and task.node_id:
+            found.setdefault(names[task.service_id], set()).add(task.node_id)
+    return found

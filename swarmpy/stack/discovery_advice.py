@@ -1,0 +1,106 @@
+"""The verdict on a proxy that sees only its own node's containers, and the edits that make it work."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from swarmpy.model import colocation
+from swarmpy.model.node import Node
+from swarmpy.model.shared_volumes import can_run_on, peak_tasks
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.stack.discovery import Backend, DiscoveringProxy
+from swarmpy.stack.warning_format import join_words
+
+
+class DiscoveryProblem(NamedTuple):
+    """The backends that a proxy may not find. If `may_work`, it finds them for now, or on some of its nodes."""
+
+    backends: tuple[Backend, ...]
+    may_work: bool
+    message: str
+
+
+def discovery_problem(
+    proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str, Collection[str]], together: Collection[str]
+) -> DiscoveryProblem | None:
+    """Return the problem with a proxy, or None if it will find all its backends.
+
+    Args:
+        nodes: those that take tasks.
+        placed: by service name, the ids of the nodes that have its tasks.
+        together: the names of the services that the managers keep on the observer's node.
+    """
+    observer = proxy.observer
+    backends = tuple(
+        one for one in proxy.backends if one.spec.name not in together and not _is_found(observer, one.spec, nodes)
+    )
+    if not backends:
+        return None
+    may_work = observer.mode.kind.is_global or all(
+        _is_found_by_chance(observer, one.spec, nodes, placed) for one in backends
+    )
+    names = join_words([one.spec.name for one in backends])
+    problem = (
+        f"{proxy.product} ({proxy.spec.name}) finds containers through Docker's socket, which shows only those on its "
+        f"own node, so it cannot serve {names} from another node"
+    )
+    fixes = [*_pin_fix(proxy, nodes, placed), *_route_fix(proxy)]
+    if proxy.product == "Traefik":
+        fixes.append(
+            "use Traefik's swarm provider: replace `providers.docker` with `providers.swarm`, give it the constraint "
+            "node.role==manager, and move the services' labels under `deploy`, with a `loadbalancer.server.port` each"
+        )
+    fixes = fixes or ["give these services constraints that select the same node"]
+    return DiscoveryProblem(backends, may_work, "\n    - ".join((f"{problem}. To fix that, do one of these:", *fixes)))
+
+
+def _is_found(observer: ServiceSpec, backend: ServiceSpec, nodes: Sequence[Node]) -> bool:
+    """Return whether the specs put a task of the backend on each node of the observer."""
+    if not peak_tasks(backend) and not backend.mode.kind.is_global:
+        return True
+    if backend.mode.kind.is_global and all(can_run_on(backend, node) for node in nodes if can_run_on(observer, node)):
+        return True
+    return colocation.follows(observer, backend) or colocation.are_kept_together((observer, backend), nodes)
+
+
+def _is_found_by_chance(
+    observer: ServiceSpec, backend: ServiceSpec, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]
+) -> bool:
+    """Return whether the backend runs next to the observer now, or has enough replicas to be spread over every node."""
+    if not set(placed.get(observer.name, ())).isdisjoint(placed.get(backend.name, ())):
+        return True
+    eligible = [node for node in nodes if can_run_on(backend, node)]
+    return peak_tasks(backend) >= len(eligible) and all(
+        node in eligible for node in nodes if can_run_on(observer, node)
+    )
+
+
+def _pin_fix(proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]) -> Iterator[str]:
+    """Yield the edit that keeps the services on one node: one with their data, or else the observer's."""
+    specs = [proxy.observer, *(one.spec for one in proxy.backends)]
+    suitable = colocation.common_nodes(specs, nodes)
+    own = [node for node in suitable if node.id in placed.get(proxy.observer.name, ())]
+    for node in (colocation.data_nodes(specs, suitable, placed) or own or suitable)[:1]:
+        edit = f"`deploy: {{placement: {{constraints: [{colocation.pin_constraint(node)}]}}}}`"
+        yield f"keep them on one node: add {edit} to {join_words([_short(spec) for spec in specs])}"
+
+
+def _route_fix(proxy: DiscoveringProxy) -> Iterator[str]:
+    """Yield the routes that replace the proxy, if each backend has some."""
+    if not all(one.routes for one in proxy.backends):
+        return
+    has_tls = any(443 in (port.target, port.published) for port in proxy.spec.endpoint.ports)
+    is_plain = bool(proxy.spec.endpoint.ports) and not has_tls
+    lines = [f"let the swarm route the requests, to any node: remove {_short(proxy.spec)}, and add"]
+    for spec, routes, differences in ((one.spec, one.routes, one.differences) for one in proxy.backends):
+        quoted = ", ".join(f'"{route}{",tls=off" if is_plain else ""}"' for route in routes)
+        caveats = [*(["PORT is the port that it listens on"] if ":PORT" in quoted else []), *differences]
+        remark = f" ({'; '.join(caveats)})" if caveats else ""
+        lines.append(f"to {_short(spec)}: `x-swarmpy: {{routes: [{quoted}]}}`{remark}")
+    yield "\n        ".join(lines)
+
+
+def _short(spec: ServiceSpec) -> str:
+    """Return a service's name in its Compose file."""
+    return spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")

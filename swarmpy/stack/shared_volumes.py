@@ -1,0 +1,123 @@
+"""The warnings of a deploy about services that share local volumes, and its hint for their first placement."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final
+
+from swarmpy.model import colocation
+from swarmpy.model.mounts import is_on_one_node
+from swarmpy.model.node import Node
+from swarmpy.model.shared_volumes import (
+    ANY_NODE,
+    SharingServices,
+    covers,
+    peak_tasks,
+    shareable_mounts,
+    total_reservations,
+)
+from swarmpy.model.spec import NO_RESOURCES, Resources, ServiceSpec
+from swarmpy.model.states import VolumeAffinity
+from swarmpy.stack.warning_format import join_words
+
+MAX_START_NODES: Final = 10
+_OPT_OUT: Final = "`x-swarmpy: {volume_affinity: none}`"
+_CONSEQUENCE: Final = "so they will see different files"
+
+
+@dataclass(frozen=True)
+class GroupReview:
+    """A group of a stack, checked against the swarm.
+
+    Attributes:
+        placed: by service name, the ids of the nodes that have its tasks.
+        reserved: by node id, what other services have reserved there.
+    """
+
+    group: SharingServices
+    nodes: Sequence[Node]
+    placed: Mapping[str, Collection[str]]
+    reserved: Mapping[str, Resources]
+
+    def warnings(self) -> Iterator[tuple[str, str]]:
+        """Yield a service's name and a warning for each reason why the safe defaults cannot keep the group together."""
+        for name, problem, fix in colocation.obstacles(self.group.specs, self.nodes, self.placed):
+            yield (
+                name,
+                f"{self._sharing(name)}, but {problem}, {_CONSEQUENCE}: {fix}; if that is intended, set {_OPT_OUT}",
+            )
+
+    def warnings_without_safe_defaults(self) -> Iterator[tuple[str, str]]:
+        """Yield a warning, with the name of the first service, unless constraints keep the group together."""
+        specs = self.group.specs
+        if colocation.are_kept_together(specs, colocation.available_nodes(self.nodes)):
+            return
+        fix = "have an admin run `swarmpy swarm update --defaults safe`"
+        if suitable := self._suitable_nodes():
+            edit = f"`deploy: {{placement: {{constraints: [{colocation.pin_constraint(suitable[0])}]}}}}`"
+            fix = f"add {edit} to each of them, or {fix}"
+        problem = "with Docker's defaults they can run on different nodes, and then see different files"
+        yield (
+            specs[0].name,
+            f"{self._sharing(specs[0].name)}, but {problem}: {fix}; if that is intended, set {_OPT_OUT}",
+        )
+
+    def note(self) -> str:
+        """Return the notice that several replicas of a service are put on one node; empty if none are."""
+        specs = self.group.specs
+        replicated = [f"{count} replicas of {spec.name}" for spec in specs if (count := peak_tasks(spec)) > 1]
+        if not replicated or colocation.are_kept_together(specs, colocation.available_nodes(self.nodes)):
+            return ""
+        return (
+            f"all {join_words(replicated)} run on one node, because {join_words([spec.name for spec in specs])} share "
+            f"{_describe(self.group.volumes)}; to spread them, use a volume on a file server"
+        )
+
+    def start_nodes(self) -> str:
+        """Return the value of `START_NODES_LABEL` for the group's services."""
+        suitable = self._suitable_nodes()
+        if len(suitable) in (0, len(colocation.available_nodes(self.nodes))):
+            return ANY_NODE
+        # Each group gets another sample of a large swarm.
+        suitable.sort(key=lambda node: sha256(f"{self.group.volumes[0]}/{node.id}".encode()).digest())
+        return ",".join(sorted(node.id for node in suitable[:MAX_START_NODES]))
+
+    def _suitable_nodes(self) -> list[Node]:
+        """Return the nodes on which all services may run, narrowed to those with their data, tasks and capacity."""
+        specs = self.group.specs
+        found = colocation.common_nodes(specs, colocation.available_nodes(self.nodes))
+        with_data = colocation.data_nodes(specs, found, self.placed)
+        return with_data or [node for node in found if self._has_room(node)] or found
+
+    def _has_room(self, node: Node) -> bool:
+        have, taken = node.description.resources, self.reserved.get(node.id, NO_RESOURCES)
+        free = (have.nano_cpus - taken.nano_cpus, have.memory_bytes - taken.memory_bytes)
+        return covers(*free, total_reservations(self.group.specs))
+
+    def _sharing(self, name: str) -> str:
+        """Return `shares volume V with S`, for the volumes that a service mounts itself."""
+        mounts = {spec.name: shareable_mounts(spec.task).keys() for spec in self.group.specs}
+        volumes = [volume for volume in self.group.volumes if volume in mounts[name]]
+        others = [other for other, own in mounts.items() if other != name and not own.isdisjoint(volumes)]
+        return f"shares {_describe(volumes)} with {join_words(others)}"
+
+
+def global_readers(specs: Sequence[ServiceSpec]) -> Iterator[tuple[ServiceSpec, ServiceSpec, str]]:
+    """Yield each global service that mounts a volume to which a replicated one writes, that writer, and a warning."""
+    for spec in specs:
+        if not spec.mode.kind.is_global or spec.task.placement.volume_affinity is VolumeAffinity.NONE:
+            continue
+        for volume in sorted({mount.source for mount in spec.task.container.mounts if is_on_one_node(mount)}):
+            mounts = ((one, shareable_mounts(one.task).get(volume)) for one in specs if not one.mode.kind.is_global)
+            if writer := next((one for one, mount in mounts if mount is not None and not mount.read_only), None):
+                warning = (
+                    f"shares volume {volume} with {writer.name}, but it is global, so its tasks on other nodes will "
+                    f"see different files: remove `mode: global`; if that is intended, set {_OPT_OUT}"
+                )
+                yield spec, writer, warning
+
+
+def _describe(volumes: Sequence[str]) -> str:
+    return f"{'volume' if len(volumes) == 1 else 'the volumes'} {join_words(volumes)}"
