@@ -28,7 +28,7 @@ from swarmpy.model import features
 from swarmpy.model.node import Node
 from swarmpy.model.states import Availability, NodeState, RestartCondition, enum_name
 from swarmpy.model.upgrade import version_key
-from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.volume_transfer import UNSAFE_RECEIVER, TransferKind, TransferStep, VolumeTransfer
 
 _MAX_ROWS: Final = MAX_CHANGES - 10
 """How many claims and tasks one step may write. The rest of its transaction is for the transfer itself."""
@@ -135,6 +135,8 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
             yield f"node {one.name} is switching to the mesh: wait for that"
         if problem := release_problem(one):
             yield problem
+    if transfer.kind is TransferKind.MOVE and version_key(node.description.engine_version)[:2] == (0, 4):
+        yield f"node {node.name} {UNSAFE_RECEIVER}"
 
 
 def _data_problems(view: StoreView, transfer: VolumeTransfer, task_count: int) -> Iterator[str]:

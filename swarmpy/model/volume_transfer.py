@@ -13,6 +13,9 @@ from swarmpy.model.base import Model
 TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
 """The id of the transfer that filled a volume. By this label, a node recognizes a swap that it has already made."""
 
+UNSAFE_RECEIVER: Final = "runs release 0.4.0, which can corrupt the files that are moved to it: upgrade it first"
+"""Why a node is refused as the destination of a move. That release writes in place with any version of rsync."""
+
 _MAX_PREFIX_LENGTH: Final = 230
 """Leaves space for a suffix within the 255 characters of a volume's name."""
 

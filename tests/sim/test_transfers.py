@@ -409,9 +409,9 @@ async def _add_reader(world: World) -> None:
     await world.create(replace(spec, task=replace(spec.task, container=container, placement=here)), "reader")
 
 
-async def _downgrade(world: World) -> None:
-    description = replace(world.cluster.node(world.other).description, engine_version="0.3.0")
-    await world.change(NODES, world.other, description=description)
+async def _downgrade(world: World, node_id: str, version: str) -> None:
+    description = replace(world.cluster.node(node_id).description, engine_version=version)
+    await world.change(NODES, node_id, description=description)
 
 
 async def _leave_data_on_the_target(world: World) -> None:
@@ -427,7 +427,8 @@ REFUSALS = {
     "shop_db cannot run there": _constrain,
     "also has data in directory /srv/wal": _bind_directory,
     "reader mounts it read-only": _add_reader,
-    "runs a release before 0.4.0": _downgrade,
+    "runs a release before 0.4.0": lambda w: _downgrade(w, w.other, "0.3.0"),
+    "can corrupt the files that are moved to it": lambda w: _downgrade(w, w.other, "0.4.0"),
     "would not let it start again": lambda w: w.update(restart=RestartPolicy(condition=RestartCondition.NONE)),
     "its availability is pause": lambda w: w.set_availability(w.other, Availability.PAUSE),
     "the node is down": lambda w: w.lose(w.other),

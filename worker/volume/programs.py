@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import shutil
 import signal
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
@@ -34,6 +35,8 @@ _RSYNC_RECEIVER: Final = (
     *("--compress", "--compress-level=1"),  # the holes of sparse files are sent as zeros
 )
 RSYNC_FILES_VANISHED: Final = 24
+_MIN_IN_PLACE_VERSION: Final = (3, 3)
+"""With `--sparse --inplace`, an older receiver keeps the old bytes where a file now ends in zeros (rsync issue 450)."""
 
 _TAR_OPTIONS: Final = ("--file=-", "--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*")
 TAR_PACK: Final = ("tar", "--create", *_TAR_OPTIONS, "--format=posix", "--sparse", "--warning=no-file-ignored", ".")
@@ -57,6 +60,14 @@ def find_changed(since: float) -> tuple[str, ...]:
 def require_rsync() -> None:
     if shutil.which("rsync") is None:
         raise precondition("rsync is not installed, and volumes are moved with it: install the package rsync")
+
+
+async def can_rsync_write_in_place() -> bool:
+    """Return whether this node's rsync is known to update a sparse file correctly. Raises if there is none."""
+    require_rsync()
+    banner = await read_program("read the version of rsync", ("rsync", "--version"), Path("/"))
+    version = re.match(rb"rsync +version v?(\d+)\.(\d+)\.\d+\b", banner)
+    return version is not None and (int(version[1]), int(version[2])) >= _MIN_IN_PLACE_VERSION
 
 
 async def run_program(

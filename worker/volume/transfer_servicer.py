@@ -7,7 +7,8 @@ from typing import Any
 
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.api.v1 import transfers_pb2_grpc
-from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.errors import Code, SwarmError, invalid, precondition
+from swarmpy.model.volume_transfer import UNSAFE_RECEIVER
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.volume.transfers import VolumeTransfers
 
@@ -40,18 +41,23 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
             await transfers.list_changed(
                 name, since, lambda paths: context.write(pb.RsyncMessage(changed_paths=paths)), is_final=is_final
             )
-            await transfers.send(name, _data(b"", requests), lambda data: context.write(pb.RsyncMessage(data=data)))
+            await context.write(pb.RsyncMessage(data=b""))  # starts the receiver's rsync
+            greeting = await _next(requests)
+            if not greeting.is_version_checked:  # a leader of 0.4.0 has not refused that node
+                raise precondition(f"cannot send volume {name}: the new node {UNSAFE_RECEIVER}")
+            received = _data(greeting.data, requests)
+            await transfers.send(name, received, lambda data: context.write(pb.RsyncMessage(data=data)))
 
     async def Receive(self, requests: AsyncIterator[pb.RsyncMessage], context: Any) -> None:  # type: ignore[override]  # a coroutine handler
         begin, header = (await _next(requests)).begin, (await _next(requests)).header
         transfer_id, labels = _checked_id(begin.transfer_id), dict(header.labels)
         async with self._transfers.open_staging(transfer_id, begin.name, labels, header.size_bytes) as staging:
-            in_place = not await staging.has_hard_links()  # meanwhile, the sender looks for its changed files
+            in_place = await staging.can_write_in_place()  # meanwhile, the sender looks for its changed files
             while (message := await _next(requests)).HasField("changed_paths"):
                 await staging.invalidate(message.changed_paths)
             await staging.receive(
                 _data(message.data, requests),
-                lambda data: context.write(pb.RsyncMessage(data=data)),
+                lambda data: context.write(pb.RsyncMessage(data=data, is_version_checked=True)),
                 is_final=begin.is_final,
                 in_place=in_place,
             )

@@ -231,12 +231,14 @@ class StagingVolume:
             raise invalid(f"the sender of volume {self._name} has named a path that is too long")
         await run_to_completion(run_tree_operation(_touch_files, self._directory.resolve(), complete))
 
-    async def has_hard_links(self) -> bool:
-        return bool(await read_program(f"copy volume {self._name}", programs.FIND_HARD_LINK, self._directory))
+    async def can_write_in_place(self) -> bool:
+        """Return whether that is safe. It would corrupt files that are hard links here, but no longer at the sender."""
+        if not await programs.can_rsync_write_in_place():
+            return False
+        return not await read_program(f"copy volume {self._name}", programs.FIND_HARD_LINK, self._directory)
 
     async def receive(self, source: AsyncIterator[bytes], sink: Sink, *, is_final: bool, in_place: bool) -> None:
-        """Run the receiving rsync. `in_place` would corrupt files that are hard links here, but no longer there."""
-        programs.require_rsync()
+        """Run the receiving rsync. `in_place` is the result of `can_write_in_place`."""
         await run_program(
             f"copy volume {self._name}",
             programs.rsync_receiver(in_place=in_place),

@@ -432,10 +432,13 @@ class RsyncMessage(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     CHANGED_PATHS_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    IS_VERSION_CHECKED_FIELD_NUMBER: _builtins.int
     changed_paths: _builtins.bytes
     """a part of a list of NUL-terminated paths, whose contents must be compared"""
     data: _builtins.bytes
     """rsync's own protocol"""
+    is_version_checked: _builtins.bool
+    """With the receiver's `data`: it uses only options that are safe with its version of rsync. Release 0.4.0 does not."""
     @_builtins.property
     def begin(self) -> Global___RsyncBegin: ...
     @_builtins.property
@@ -447,10 +450,11 @@ class RsyncMessage(_message.Message):
         header: Global___RsyncHeader | None = ...,
         changed_paths: _builtins.bytes = ...,
         data: _builtins.bytes = ...,
+        is_version_checked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "data", b"data", "header", b"header", "message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "data", b"data", "header", b"header", "message", b"message"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "data", b"data", "header", b"header", "is_version_checked", b"is_version_checked", "message", b"message"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["begin", "header", "changed_paths", "data"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015

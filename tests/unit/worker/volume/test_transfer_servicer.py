@@ -1,0 +1,94 @@
+"""The two ends of an rsync pass, with a stand-in for rsync that prints its arguments."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from swarmpy.api.v1 import transfers_pb2 as pb
+from swarmpy.errors import SwarmError
+from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
+from tests.support.volume_node import VolumeNode
+
+BEGIN = pb.RsyncMessage(begin=pb.RsyncBegin(transfer_id="t1", name="db"))
+RSYNC = """#!/bin/sh
+case "$1" in
+--version) cat "$0.version" ;;
+--server) echo "$@" | tee "$0.runs" ;;
+*) echo "$@" | tee "$0.runs" >&4 ;;  # the receiver's stream
+esac
+"""
+
+
+class Responses(list[pb.RsyncMessage]):
+    """A gRPC context that collects what is written to it."""
+
+    async def write(self, message: pb.RsyncMessage) -> None:
+        self.append(message)
+
+
+@pytest.fixture
+def rsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (program := tmp_path / "rsync").write_text(RSYNC)
+    program.chmod(0o755)
+    program.with_suffix(".version").write_text("rsync  version 3.2.7  protocol version 31")
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    return program
+
+
+@pytest.fixture
+def servicer(tmp_path: Path) -> VolumeDataServicer:
+    async def pull_image(*_: object) -> None:
+        raise AssertionError("a pass pulls no image")
+
+    node = VolumeNode(tmp_path / "state")
+    node.volumes.ensure("db")
+    return VolumeDataServicer(node.transfers, pull_image)
+
+
+async def stream(*messages: pb.RsyncMessage) -> AsyncIterator[pb.RsyncMessage]:
+    for message in messages:
+        yield message
+
+
+async def receive(servicer: VolumeDataServicer) -> Responses:
+    responses = Responses()
+    await servicer.Receive(stream(BEGIN, pb.RsyncMessage(header={}), pb.RsyncMessage(data=b"")), responses)
+    return responses
+
+
+@pytest.mark.parametrize(
+    ("banner", "in_place"),
+    [
+        ("rsync  version 3.1.3  protocol version 31", False),
+        ("rsync  version 3.2.7  protocol version 32", False),
+        ("rsync  version v3.2.7-12-gabcdef  protocol version 31", False),
+        ("rsync  version 3.3.0pre1  protocol version 31", False),
+        ("openrsync: protocol version 29\nrsync version 2.6.9 compatible", False),
+        ("", False),
+        ("rsync  version 3.3.0  protocol version 31", True),
+        ("rsync  version 3.10.1  protocol version 33", True),
+    ],
+)
+async def test_only_an_rsync_that_clears_trailing_zeros_writes_in_place(
+    servicer: VolumeDataServicer, rsync: Path, banner: str, in_place: bool
+) -> None:
+    rsync.with_suffix(".version").write_text(banner)
+    await receive(servicer)
+    options = rsync.with_suffix(".runs").read_text().split()
+    assert ("--sparse" in options, "--inplace" in options) == (True, in_place)
+
+
+async def test_sender_accepts_the_responses_of_a_receiver(servicer: VolumeDataServicer, rsync: Path) -> None:
+    sent = Responses()
+    await servicer.Send(stream(BEGIN, *await receive(servicer)), sent)
+    assert b"--daemon" in b"".join(message.data for message in sent)
+
+
+async def test_sender_refuses_a_receiver_of_release_0_4_0(servicer: VolumeDataServicer, rsync: Path) -> None:
+    with pytest.raises(SwarmError, match="upgrade it first"):
+        await servicer.Send(stream(BEGIN, pb.RsyncMessage(data=b"@RSYNCD: 31.0\n")), Responses())
+    assert not rsync.with_suffix(".runs").exists()
