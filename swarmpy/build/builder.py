@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import json
 import posixpath
+import re
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -17,13 +19,17 @@ from swarmpy.build.base_images import CredentialsProvider as CredentialsProvider
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.context import change_digest, parse_patterns
 from swarmpy.build.dockerfile import (
+    SCRATCH,
     DockerfileImageReference,
     image_uses,
+    needed_stages,
     platform_arguments,
     with_explicit_bases,
     with_mount_digests,
 )
 from swarmpy.build.export import export_image, write_archive
+from swarmpy.build.mount_targets import StageState, has_relative_targets, with_absolute_targets
+from swarmpy.build.working_containers import removed_after_failure
 from swarmpy.client.images import pieces_of
 from swarmpy.daemon.node_address import primary_address
 from swarmpy.digest import hex_digest
@@ -120,8 +126,10 @@ async def run_build(buildah: Buildah, spec: BuildSpec, bases: BaseImages, direct
     first_name = str(spec.names[0]) if spec.names else ""
     platform, id_file = _parse_target_platform(spec.platform), directory / "id"
     spec = await asyncio.to_thread(_with_ignore_file, spec, directory)
-    spec, has_all = await _provide_bases(spec, platform, bases, directory)
-    await buildah.run("build", *_build_arguments(spec, first_name, platform, id_file, may_pull=not has_all))
+    spec, has_all = await _provide_bases(buildah, spec, platform, bases, directory)
+    async with removed_after_failure(buildah) as options:
+        arguments = _build_arguments(spec, first_name, platform, id_file, may_pull=not has_all)
+        await buildah.run("build", *options, *arguments)
     if spec.output:
         return ""
     return (await asyncio.to_thread(id_file.read_text, encoding="ascii")).strip().removeprefix("sha256:")
@@ -191,7 +199,7 @@ def _find_dockerfile(spec: BuildSpec) -> Path | None:
 
 
 async def _provide_bases(
-    spec: BuildSpec, platform: Platform, bases: BaseImages, directory: Path
+    buildah: Buildah, spec: BuildSpec, platform: Platform, bases: BaseImages, directory: Path
 ) -> tuple[BuildSpec, bool]:
     """Supply the base images to buildah; return the `BuildSpec` to use, and whether all needed images are known."""
     file = await asyncio.to_thread(_find_dockerfile, spec)
@@ -218,13 +226,41 @@ async def _provide_bases(
         if (name, platforms[use]) not in provided:
             provided.add((name, platforms[use]))
             await bases.provide(use.name, str(platforms[use]), aliases.get(use, ""))
-    explicit = await asyncio.to_thread(with_explicit_bases, text, arguments, aliases)
+    explicit = text
+    if await asyncio.to_thread(has_relative_targets, text) and await _needs_absolute_targets(buildah):
+        states = {
+            number: first
+            if isinstance(first, int)
+            else await _image_state(buildah, aliases.get(first, first.name), spec)
+            for number, (first, *_) in (await asyncio.to_thread(needed_stages, text, arguments, target)).items()
+        }
+        explicit = await asyncio.to_thread(with_absolute_targets, text, arguments, states)
+    explicit = await asyncio.to_thread(with_explicit_bases, explicit, arguments, aliases)
     explicit = await asyncio.to_thread(_with_mount_digests, explicit, spec)
     if explicit != text:
         rewritten = directory / "Dockerfile"
         await asyncio.to_thread(rewritten.write_text, explicit, "utf-8", "surrogateescape")
         spec = replace(spec, file=str(rewritten))
     return spec, file is not None and all(use.is_resolved for use in uses) and not bases.have_triggers
+
+
+async def _needs_absolute_targets(buildah: Buildah) -> bool:
+    version = re.search(r"(\d+)\.(\d+)", await buildah.capture("--version"))
+    return version is not None and (int(version[1]), int(version[2])) <= (1, 28)
+
+
+async def _image_state(buildah: Buildah, name: str, spec: BuildSpec) -> StageState:
+    """Return the state in which a stage with this base starts; it is unknown unless buildah has that image."""
+    if name == SCRATCH:
+        return StageState.of_image({})
+    if name in spec.contexts and not spec.contexts[name].startswith(IMAGE_CONTEXT_PREFIX):
+        return StageState()
+    image = spec.contexts.get(name, name).removeprefix(IMAGE_CONTEXT_PREFIX)
+    try:
+        found = json.loads(await buildah.capture("inspect", "--type", "image", "--", image))
+    except SwarmError:
+        return StageState()
+    return StageState.of_image(json.loads(found["Config"]).get("config") or {})
 
 
 def _with_mount_digests(dockerfile: str, spec: BuildSpec) -> str:

@@ -12,6 +12,9 @@ from typing import Final
 from swarmpy.digest import hex_digest
 from swarmpy.registry.platforms import Platform
 
+SCRATCH: Final = "scratch"
+MOUNT_TARGET_KEYS: Final = ("target", "dst", "destination")
+
 _BACKTICK: Final = re.compile(r"(?:#[^\n=]*=[^\n]*\n)*#\s*escape\s*=\s*`", re.IGNORECASE)
 _HEREDOC: Final = re.compile(r"(?:^|\s)\d*<<-?([\"']?)(\w+)\1(?=\s|$)")
 _MAY_HAVE_HEREDOCS: Final = ("RUN", "COPY", "ADD")
@@ -23,7 +26,6 @@ _FROM: Final = "--from="
 _PLATFORM: Final = "--platform="
 _PLATFORM_SUFFIXES: Final = ("PLATFORM", "OS", "ARCH", "VARIANT")
 _PREDEFINED: Final = frozenset(prefix + suffix for prefix in ("BUILD", "TARGET") for suffix in _PLATFORM_SUFFIXES)
-_SCRATCH: Final = "scratch"
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,23 +55,35 @@ def image_uses(
         contexts: the names of additional build contexts, which are not images.
         target: limits the result to what this stage needs; empty is the last stage, None all stages.
     """
+    no_images = {SCRATCH, *(name.lower() for name in contexts)}
+    return tuple(
+        use
+        for uses in needed_stages(dockerfile, arguments, target).values()
+        for use in uses
+        if not isinstance(use, int) and use.name.lower() not in no_images and not use.name.isdigit()
+    )
+
+
+def needed_stages(
+    dockerfile: str, arguments: Mapping[str, str], target: str | None
+) -> dict[int, list[DockerfileImageReference | int]]:
+    """Return the references of the stages that `target` needs, by their numbers. See `image_uses` for the arguments.
+
+    The first reference is that of the stage's FROM. A reference to an earlier stage is replaced with its number.
+    """
     stages = _parse_stages(dockerfile, arguments)
     numbers: dict[str, int] = {}
-    needs: list[set[int]] = []
-    images: list[list[DockerfileImageReference]] = []
-    no_images = {_SCRATCH, *(name.lower() for name in contexts)}
+    references: list[list[DockerfileImageReference | int]] = []
     for number, uses in enumerate(stages):
-        needs.append({numbers[use.name.lower()] for use in uses if use.name.lower() in numbers})
-        images.append([use for use in uses if use.name.lower() not in numbers and use.name.lower() not in no_images])
+        references.append([numbers.get(use.name.lower(), use) for use in uses])
         numbers |= {str(number): number, uses[0].stage.lower() or str(number): number}
     needed = set(range(len(stages)))
     if target is not None and all(use.is_resolved for uses in stages for use in uses):
         needed = {numbers.get(target.lower(), len(stages) - 1)}
         for number in reversed(range(len(stages))):
-            needed |= needs[number] if number in needed else set()
-    return tuple(
-        use for number, uses in enumerate(images) if number in needed for use in uses if not use.name.isdigit()
-    )
+            if number in needed:
+                needed.update(use for use in references[number] if isinstance(use, int))
+    return {number: uses for number, uses in enumerate(references) if number in needed}
 
 
 def platform_arguments(build: Platform, target: Platform) -> dict[str, str]:
@@ -115,21 +129,21 @@ def _parse_stages(dockerfile: str, arguments: Mapping[str, str]) -> list[list[Do
     """Return the references of each stage, beginning with that of its FROM."""
     values = {name: value for name, value in arguments.items() if name in _PREDEFINED}
     stages: list[list[DockerfileImageReference]] = []
-    for word, rest, lines in _parse_instructions(dockerfile):
+    for word, rest, lines in parse_instructions(dockerfile):
         words = rest.split()
         match word:
             case "ARG" if not stages:  # ARGs inside a stage do not affect FROM
-                for each in _split_quoted(rest):
+                for each in split_quoted(rest):
                     name, _, default = each.partition("=")
-                    values[name] = arguments.get(name, _expand_variables(default, values))
+                    values[name] = arguments.get(name, expand_variables(default, values))
             case "FROM":
-                image, *alias = [word for word in words if not word.startswith("--")] or [_SCRATCH]
+                image, *alias = [word for word in words if not word.startswith("--")] or [SCRATCH]
                 platform = next((word.removeprefix(_PLATFORM) for word in words if word.startswith(_PLATFORM)), "")
-                image, platform = (_expand_variables(text, values).replace('"', "") for text in (image, platform))
+                image, platform = (expand_variables(text, values).replace('"', "") for text in (image, platform))
                 stages.append([DockerfileImageReference(image, platform, alias[1] if len(alias) == 2 else "", lines)])
             case "RUN" if stages:
                 stages[-1] += [
-                    DockerfileImageReference(mount["from"]) for mount in _parse_mounts(words) if mount.get("from")
+                    DockerfileImageReference(mount["from"]) for mount in parse_mounts(words) if mount.get("from")
                 ]
             case "COPY" | "ADD" if stages:
                 stages[-1] += [
@@ -140,12 +154,11 @@ def _parse_stages(dockerfile: str, arguments: Mapping[str, str]) -> list[list[Do
 
 def mount_ids(dockerfile: str, kind: str) -> tuple[str, ...]:
     """Return the distinct IDs of the RUN mounts of type `kind`, which is `secret` or `ssh`."""
-    target_keys = ("target", "dst", "destination")
     names = (
-        mount.get("id") or next((posixpath.basename(mount[key]) for key in target_keys if key in mount), "default")
-        for word, rest, _ in _parse_instructions(dockerfile)
+        mount.get("id") or next((posixpath.basename(mount[k]) for k in MOUNT_TARGET_KEYS if k in mount), "default")
+        for word, rest, _ in parse_instructions(dockerfile)
         if word == "RUN"
-        for mount in _parse_mounts(rest.split())
+        for mount in parse_mounts(rest.split())
         if mount.get("type") == kind
     )
     return tuple(dict.fromkeys(names))
@@ -161,8 +174,8 @@ def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]
     """
     lines, count = dockerfile.split("\n"), 0
     stages = {uses[0].stage.lower() for uses in _parse_stages(dockerfile, {}) if uses[0].stage}
-    for word, rest, numbers in _parse_instructions(dockerfile):
-        binds = [mount for mount in _parse_mounts(rest.split()) if mount.get("type", "bind") == "bind"]
+    for word, rest, numbers in parse_instructions(dockerfile):
+        binds = [mount for mount in parse_mounts(rest.split()) if mount.get("type", "bind") == "bind"]
         if word == "RUN" and binds:
             places = [(mount.get("from", ""), mount.get("source", mount.get("src", "."))) for mount in binds]
             value = "".join(digest(None if one.lower() in stages or one.isdigit() else one, at) for one, at in places)
@@ -171,7 +184,7 @@ def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]
     return "\n".join(lines)
 
 
-def _parse_instructions(dockerfile: str) -> Iterator[tuple[str, str, range]]:
+def parse_instructions(dockerfile: str) -> Iterator[tuple[str, str, range]]:
     """Yield each instruction's uppercase keyword, arguments and line range, skipping comments and here-documents."""
     escape = "`" if _BACKTICK.match(dockerfile) else "\\"
     lines = enumerate(dockerfile.split("\n"))
@@ -193,20 +206,20 @@ def _parse_instructions(dockerfile: str) -> Iterator[tuple[str, str, range]]:
                 pass
 
 
-def _parse_mounts(words: Collection[str]) -> Iterator[dict[str, str]]:
+def parse_mounts(words: Collection[str]) -> Iterator[dict[str, str]]:
     for word in words:
         if word.startswith(_MOUNT):
             yield dict(part.partition("=")[::2] for part in word.removeprefix(_MOUNT).split(","))
 
 
-def _split_quoted(text: str) -> list[str]:
+def split_quoted(text: str) -> list[str]:
     try:
         return shlex.split(text)
     except ValueError:  # an unclosed quote, which buildah will report
         return text.split()
 
 
-def _expand_variables(text: str, values: Mapping[str, str]) -> str:
+def expand_variables(text: str, values: Mapping[str, str]) -> str:
     """Expand the variables in `text`; undefined ones without a default are left as they are."""
 
     def value(match: re.Match[str]) -> str:

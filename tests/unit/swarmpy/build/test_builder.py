@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 from types import SimpleNamespace
@@ -150,6 +151,59 @@ async def test_a_step_is_not_cached_after_a_file_that_it_mounts_changes(tmp_path
     assert (second != first) == follows_others
     (context / "src/lock").write_text("22")
     assert await cache_key() != second
+
+
+class OldProgram(Program):
+    """A buildah of some version, whose images have the working directory /base."""
+
+    def __init__(self, version):
+        super().__init__()
+        self.version = version
+
+    async def capture(self, *words):
+        if words == ("--version",):
+            return f"buildah version {self.version} (image-spec 1.1.0-rc2, runtime-spec 1.0.2-dev)"
+        if words[0] == "inspect" and words[-1] == "box":
+            return json.dumps({"Config": json.dumps({"config": {"WorkingDir": "/base"}})})
+        return await super().capture(*words)
+
+
+@pytest.mark.parametrize(("version", "target"), [("1.28.2", "/base/lock"), ("1.43.0", "lock")])
+async def test_only_an_old_buildah_gets_absolute_mount_targets(tmp_path, version, target):
+    dockerfile = "FROM missing AS unused\nRUN --mount=target=x a\nFROM box AS a\nFROM a\nRUN --mount=target=lock make\n"
+    (tmp_path / "Dockerfile").write_text(dockerfile)
+    program = OldProgram(version)
+    await build(SimpleNamespace(images=Images()), program, BuildSpec(tmp_path), None, tmp_path)
+    assert program.dockerfile.endswith(f"\nRUN --mount=target={target} make\n")
+
+
+class InterruptedProgram(Program):
+    """A buildah that leaves a container, next to one of another build and one that vanishes."""
+
+    def __init__(self, error):
+        super().__init__()
+        self.error = error
+        self.containers = {"other": "--device=/dev/null:/dev/.swarmpy-build-0"}
+
+    async def run(self, *words):
+        self.containers["own"] = " ".join(words)
+        raise self.error
+
+    async def capture(self, *words):
+        if words[0] == "containers":
+            return "\n".join(("vanished", *self.containers))
+        if words[-1] not in self.containers:
+            raise not_found(words[-1])
+        return self.containers.pop(words[-1]) if words[0] == "rm" else self.containers[words[-1]]
+
+
+@pytest.mark.parametrize("error", [asyncio.CancelledError(), SwarmError(Code.FAILED_PRECONDITION, "killed")])
+async def test_an_interrupted_build_removes_only_its_own_containers(tmp_path, error):
+    (tmp_path / "Dockerfile").write_text("FROM scratch\n")
+    program = InterruptedProgram(error)
+    with pytest.raises(type(error)):
+        await build(SimpleNamespace(images=Images()), program, BuildSpec(tmp_path), None, tmp_path)
+    assert list(program.containers) == ["other"]
 
 
 async def test_refresh_pulls_a_local_base(tmp_path):
