@@ -93,16 +93,38 @@ async def test_cp_uses_the_user_and_the_working_directory_of_the_task(swarm, tmp
         await cli("service", "rm", "app")
 
 
-async def test_docker_exec_through_the_user_port_keeps_the_output_after_the_end_of_input(swarm, tmp_path):
+async def docker_as(swarm, bundle, *grant):
+    """Return a function that runs Docker's CLI on the user port, as a new user named after the bundle's directory."""
     await swarm.manager.cli("swarm", "update", "--user-port", "2376")
-    await swarm.manager.cli("user", "create", "--role", "admin", "anna")
-    printed = await swarm.manager.cli("user", "bundle", "-o", f"{tmp_path}/anna", "anna")
+    await swarm.manager.cli("user", "create", *grant, bundle.name)
+    printed = await swarm.manager.cli("user", "bundle", "-o", str(bundle), bundle.name)
     environ = dict(word.split("=", 1) for word in printed.out.split()[1:])
-    (task,) = await swarm.live("web")
     program, *options = swarm.manager.location.nsenter
-    line = f"{' '.join(options)} {DOCKER} exec -i web.1.{task.id} sh -c 'wc -c; exit 3'"
-    done = await Docker(swarm.manager, program, environ=environ)(line, bytes(1_000_000))
+    docker = Docker(swarm.manager, program, environ=environ)
+    return lambda line, *stdin: docker(f"{' '.join(options)} {DOCKER} {line}", *stdin)
+
+
+async def test_docker_exec_through_the_user_port_keeps_the_output_after_the_end_of_input(swarm, tmp_path):
+    docker = await docker_as(swarm, tmp_path / "anna", "--role", "admin")
+    (task,) = await swarm.live("web")
+    done = await docker(f"exec -i web.1.{task.id} sh -c 'wc -c; exit 3'", bytes(1_000_000))
     assert (done.status, done.out) == (3, "1000000\n"), done.err
+
+
+async def test_a_deployers_docker_exec_reaches_its_own_task_with_a_volume(swarm, tmp_path):
+    docker = await docker_as(swarm, tmp_path / "ben", "--role", "deployer", "--stack", "shop")
+    options = "--label com.docker.stack.namespace=shop --mount src=shop_data,dst=/data --stop-signal SIGKILL"
+    created = await docker(f"service create -d --no-resolve-image --name shop_db {options} {IMAGE} sleep 1000")
+    assert created.status == 0, created.err
+    try:
+        (task,), (other,) = await swarm.running("shop_db", 1), await swarm.live("web")
+        done = await docker(f"exec shop_db.1.{task.id} ls -d /data")
+        assert (done.status, done.out) == (0, "/data\n"), done.err
+        (inspected,) = json.loads((await docker(f"container inspect shop_db.1.{task.id}")).out)
+        assert [(mount["Name"], mount["Source"]) for mount in inspected["Mounts"]] == [("shop_data", "")]
+        assert (await docker(f"exec web.1.{other.id} true")).status == 1
+    finally:
+        await swarm.manager.cli("service", "rm", "shop_db")
 
 
 async def test_connection_reaches_a_port_on_the_containers_loopback(swarm):

@@ -8,7 +8,7 @@ import asyncio
 import json
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -18,6 +18,7 @@ from aiohttp import web
 
 from swarmpy.client.containers import Pull
 from swarmpy.client.pruning import prune_containers
+from swarmpy.client.volumes import Volumes
 from swarmpy.docker_json.commit_request import commit_instructions
 from swarmpy.docker_json.container import container_document
 from swarmpy.docker_json.container_network import network_mode
@@ -42,6 +43,7 @@ from swarmpy.model.container import ACTIVE_STATUSES, ContainerConfig, ContainerS
 from swarmpy.model.labels import PRUNE_FILTERS
 from swarmpy.model.network import HOST, is_network_mode
 from swarmpy.model.states import MountType, enum_name
+from swarmpy.model.volume import LocalVolume
 from swarmpy.parsing.images import replace_tag, with_tag
 from swarmpy.reasons import COMMAND_REASONS
 from swarmpy.registry.platforms import Platform, parse_platform, rank_platform
@@ -59,7 +61,7 @@ async def inspect(call: ApiCall) -> web.Response:
     if container_ids.refers_to_task(ref, one):
         raise ApiError(404, f"No such container: {ref}")
     has_volumes = any(mount.type is MountType.VOLUME for mount in one.mounts)
-    volumes = await node.volumes.list() if has_volumes else ()
+    volumes = await _visible_volumes(node.volumes) if has_volumes else ()
     mountpoints = {volume.name: volume.mountpoint for volume in volumes}
     document = to_docker_container(container_document(with_drivers(one, volumes), mountpoints), one)
     if task is None and not one.config.task.container.hostname and network_mode(one) == HOST:
@@ -70,6 +72,16 @@ async def inspect(call: ApiCall) -> web.Response:
                 endpoint["Aliases"] = list(dict.fromkeys((*endpoint["Aliases"], default_task_hostname(one.id))))
     document["ExecIDs"] = call.engine.execs.running_ids(one.id) or None
     return json_response(document if task else (await add_requested_sizes(call, [document]))[0])
+
+
+async def _visible_volumes(volumes: Volumes) -> Sequence[LocalVolume]:
+    """Return a node's volumes, or none to a deployer, whose document then lacks only their paths on the node."""
+    try:
+        return await volumes.list()
+    except SwarmError as error:
+        if error.code is not Code.PERMISSION_DENIED:
+            raise
+        return ()
 
 
 async def create(call: ApiCall) -> web.Response:
