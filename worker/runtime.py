@@ -392,13 +392,14 @@ class TaskRuntime:
         """The garbage collector of images; None if it is turned off or the node runs no containers."""
         if self.containers is None or not self._node_file.image_gc.enabled:
             return None
-        from swarmpy.worker.image.collector import ImageGarbageCollector, containerd_disk_usage, query_service_images
+        from swarmpy.worker.image import collector
 
-        return ImageGarbageCollector(
+        return collector.ImageGarbageCollector(
             self._node_file.image_gc,
             self.containers.images.open,
-            partial(query_service_images, self.connection),
-            partial(containerd_disk_usage, self.containers.client),
+            partial(collector.query_service_images, self.connection),
+            partial(collector.query_expired_images, self.connection),
+            partial(collector.containerd_disk_usage, self.containers.client),
             self.events,
             self._clock,
         )

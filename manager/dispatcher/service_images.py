@@ -1,4 +1,4 @@
-"""The ServiceImages RPC, by which workers learn which images their garbage collection must keep."""
+"""The ServiceImages service, by which workers learn which images their garbage collection must keep."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from swarmpy.api.v1 import service_images_pb2_grpc
 from swarmpy.errors import precondition
 from swarmpy.manager.policy.history import kept_specs
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.registry.reference import parse_reference
 from swarmpy.security.names import CertificateSubject
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
 
 
 class ServiceImagesServicer(service_images_pb2_grpc.ServiceImagesServicer):
@@ -29,12 +31,19 @@ class ServiceImagesServicer(service_images_pb2_grpc.ServiceImagesServicer):
         self._connected = connected
         self._peer = peer
 
-    async def InUse(self, request: pb.ImagesInUseRequest, context: Any) -> pb.ImagesInUseResponse:  # noqa: N802  # gRPC's name
+    async def InUse(self, request: pb.ImagesInUseRequest, context: Any) -> pb.ImagesInUseResponse:
+        used = service_images(self._leader_view(context))
+        return pb.ImagesInUseResponse(names=[name for name in request.names if name in used])
+
+    async def Expired(self, request: pb.ExpiredImages, context: Any) -> pb.ExpiredImages:
+        view = self._leader_view(context)
+        return pb.ExpiredImages(names=[name for name in request.names if view.get(SWARM_IMAGES, name) is None])
+
+    def _leader_view(self, context: Any) -> StoreView:
         # Only the leader has sessions. Another manager's store may lack the newest services.
         if self._peer(context).node_id not in self._connected():
             raise precondition("the node has no session with this manager")
-        used = service_images(self._store.view())
-        return pb.ImagesInUseResponse(names=[name for name in request.names if name in used])
+        return self._store.view()
 
 
 def service_images(view: StoreView) -> set[str]:

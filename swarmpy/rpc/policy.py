@@ -255,7 +255,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     # Calls between nodes. Those that workers may make must limit each worker to what its own tasks need.
     "Dispatcher": {"Session Beat AnnounceRestart": _between_nodes(Runs.HERE, Nodes.ALL)},
     "CA": {"RenewCertificate": _between_nodes(Runs.HERE, Nodes.ALL)},
-    "ServiceImages": {"InUse": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "ServiceImages": {"InUse Expired": _between_nodes(Runs.HERE, Nodes.ALL)},
     "ImageDirectory": {"LocateImage AuthorizeRead ReportBlobs": _between_nodes(Runs.LEADER, Nodes.ALL)},
     "ImagePeer": {"ReadBlob": _between_nodes(Runs.HERE, Nodes.NONE)},  # served by workers, not by managers
     "Tunnels": {"SendResponses ReceiveRequests": _between_nodes(Runs.HERE, Nodes.ALL)},

@@ -14,9 +14,14 @@ from swarmpy.event_bus import EventBus
 from swarmpy.model.labels import PruneFilter
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.worker.containerd.types import Container
+from swarmpy.worker.containerd.types import Container, ImageRecord
 from swarmpy.worker.image.access import ImageUser
-from swarmpy.worker.image.collector import HISTORY_MIN_AGE_S, ImageGarbageCollector, containerd_disk_usage
+from swarmpy.worker.image.collector import (
+    EXPIRY_INTERVAL_S,
+    HISTORY_MIN_AGE_S,
+    ImageGarbageCollector,
+    containerd_disk_usage,
+)
 from swarmpy.worker.image.components import build_image_components
 from swarmpy.worker.image.task_images import CHECK_TIMEOUT_S, RECHECK_INTERVAL_S, TaskImageProvider
 from swarmpy.worker.image.types import image_labels
@@ -44,9 +49,10 @@ class Rig:
         self.events = EventBus(self.clock)
         self.other_percent = 100
         self.in_use = set()
+        self.expired = set()
         self.has_managers = True
         self.collector = ImageGarbageCollector(
-            ImageGc(), self._open, self._in_use, self._disk_use, self.events, self.clock
+            ImageGc(), self._open, self._in_use, self._expired, self._disk_use, self.events, self.clock
         )
 
     async def _open(self):
@@ -56,6 +62,9 @@ class Rig:
         if not self.has_managers:
             raise SwarmError(Code.UNAVAILABLE, "no manager")
         return self.in_use.intersection(names)
+
+    async def _expired(self, names):
+        return self.expired.intersection(names)
 
     async def _disk_use(self, _driver):
         return self.other_percent + 10 * len(await self.room.catalog.list())
@@ -149,7 +158,7 @@ async def test_lru_images_are_removed_down_to_the_low_threshold(rig):
     assert await rig.collect() == set("abcd")
     rig.other_percent = 55
     assert await rig.collect() == set("ad")
-    assert rig.collector.removed == {"disk": 2, "history": 0}
+    assert rig.collector.removed == {"disk": 2, "history": 0, "expired": 0}
     events = [event async for event in rig.events.follow(1.0, rig.clock.now())]
     assert [event.id for event in events if event.action == "delete"] == [
         built(word).manifest["config"]["digest"] for word in "bc"
@@ -208,6 +217,22 @@ async def test_excess_old_versions_are_removed_without_disk_pressure(rig):
     await rig.clock.advance(2 * HISTORY_MIN_AGE_S)
     rig.room.images.pulled.set()
     assert await rig.collect() == set("abe")
+
+
+async def test_expired_swarm_images_are_removed_without_a_pull_or_disk_pressure(rig):
+    rig.other_percent = 0
+    names = {word: f"swarmpy.internal/shop/web@{built(word).digest}" for word in ("kept", "gone", "referenced")}
+    for word, name in names.items():
+        await rig.run(pulled := f"{rig.publish(word).rpartition(':')[0]}@{built(word).digest}")
+        record = await rig.client.images.get(pulled)
+        await rig.client.images.create(ImageRecord(name, record.target, record.labels))
+        await rig.client.images.delete(pulled)
+    assert await rig.collect() == set(names)
+    rig.expired = {names["gone"], names["referenced"]}
+    rig.in_use.add(names["referenced"])
+    await rig.clock.advance(EXPIRY_INTERVAL_S)
+    assert await rig.collect() == {"kept", "referenced"}
+    assert len(await rig.client.snapshots(DRIVER).list()) == 2
 
 
 async def test_containerd_disk_usage_is_measured(client):

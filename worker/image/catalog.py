@@ -165,6 +165,10 @@ class ImageCatalog:
                 chosen.append((row, tuple(tag for tag in row.tags if tag not in kept), False))
         return await self._delete(chosen)
 
+    async def names(self) -> tuple[str, ...]:
+        """Return the short names of all images. Unlike `list`, this reads no manifests."""
+        return tuple(_short_name(record.name) for record in await self._client.images.list())
+
     async def collectable(self) -> tuple[ImageEntry, ...]:
         """Return the images that were pulled only for services and that nothing on this node uses."""
         rows = await self.list()

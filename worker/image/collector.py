@@ -15,8 +15,9 @@ import structlog
 from swarmpy.api.v1 import service_images_pb2, service_images_pb2_grpc
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.daemon.node_file import ImageGc
-from swarmpy.errors import SwarmError, precondition
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.event_bus import EventBus
+from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.reference import parse_reference
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageEntry
@@ -24,13 +25,17 @@ from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 
 INTERVAL_S: Final = 10.0
+EXPIRY_INTERVAL_S: Final = 30.0
 HISTORY_MIN_AGE_S: Final = 3600.0
 REASON_DISK: Final = "disk"
 REASON_HISTORY: Final = "history"
+REASON_EXPIRED: Final = "expired"
 _CONTENT_PLUGIN: Final = "type==io.containerd.content.v1"
 
 ServiceImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
 """Returns those of the image names that a stored service version refers to; raises SwarmError if that is unknown."""
+ExpiredImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
+"""Returns those of the swarm images' names that the swarm no longer keeps; raises SwarmError if that is unknown."""
 DiskUsage = Callable[[str], Awaitable[float]]
 """Returns how full the disk of a storage driver is, in percent."""
 
@@ -38,22 +43,25 @@ _log = structlog.get_logger()
 
 
 class ImageGarbageCollector:
-    """Keeps the disk below its threshold, and the old versions of each repository within their limit."""
+    """Keeps the disk below its threshold and each repository within its limit, and removes expired swarm images."""
 
     def __init__(
         self,
         policy: ImageGc,
         images: Callable[[], Awaitable[ImageStore]],
         service_images: ServiceImages,
+        expired_images: ExpiredImages,
         disk_usage: DiskUsage,
         events: EventBus,
         clock: Clock,
     ) -> None:
-        self.removed: Counter[str] = Counter({REASON_DISK: 0, REASON_HISTORY: 0})
+        self.removed: Counter[str] = Counter({REASON_DISK: 0, REASON_HISTORY: 0, REASON_EXPIRED: 0})
         """The number of removed images, by reason."""
         self._policy = policy
         self._images = images
         self._service_images = service_images
+        self._expired_images = expired_images
+        self._expiry_due_s = -math.inf
         self._disk_usage = disk_usage
         self._events = events
         self._clock = clock
@@ -88,7 +96,18 @@ class ImageGarbageCollector:
             before_s = self._clock.now() - HISTORY_MIN_AGE_S
             for row in excess_history(rows, images.keep_versions, before_s):
                 await self._remove(images, row, REASON_HISTORY)
+        if self._clock.monotonic() >= self._expiry_due_s:
+            await self._remove_expired(images)
+            self._expiry_due_s = self._clock.monotonic() + EXPIRY_INTERVAL_S
         self._report(problem)
+
+    async def _remove_expired(self, images: ImageStore) -> None:
+        """Remove what tasks have pulled of the swarm images that are gone. No task can be given those again."""
+        names = [name for name in await images.catalog.names() if is_swarm_image(name)]
+        expired = frozenset(await self._expired_images(names) if names else ())
+        for row in await images.catalog.collectable() if expired else ():
+            if expired.issuperset(row.names):
+                await self._remove(images, row, REASON_EXPIRED)
 
     async def _free_disk(self, images: ImageStore) -> str:
         """Remove the least recently used images down to the low threshold; return a warning if the disk stays full."""
@@ -150,6 +169,21 @@ async def query_service_images(managers: ManagerConnection, names: Sequence[str]
         raise SwarmError(
             error.code, f"cannot determine which images services use, so none are removed: {error.message}"
         ) from error
+
+
+async def query_expired_images(managers: ManagerConnection, names: Sequence[str]) -> Collection[str]:
+    """Ask the leader which of these swarm images are gone. A leader of release 0.4.0 names none."""
+
+    async def call(channel: grpc.aio.Channel) -> Collection[str]:
+        stub = service_images_pb2_grpc.ServiceImagesStub(channel)
+        return tuple((await stub.Expired(service_images_pb2.ExpiredImages(names=names), timeout=CALL_DEADLINE_S)).names)
+
+    try:
+        return await managers.request(call)
+    except SwarmError as error:
+        if error.code is Code.NOT_SUPPORTED:
+            return ()
+        raise
 
 
 async def containerd_disk_usage(client: ContainerdConnection, driver: str) -> float:

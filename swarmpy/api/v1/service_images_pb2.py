@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#swarmpy/api/v1/service_images.proto\x12\x0eswarmpy.api.v1\"#\n\x12ImagesInUseRequest\x12\r\n\x05names\x18\x01 \x03(\t\"$\n\x13ImagesInUseResponse\x12\r\n\x05names\x18\x01 \x03(\t2a\n\rServiceImages\x12P\n\x05InUse\x12\".swarmpy.api.v1.ImagesInUseRequest\x1a#.swarmpy.api.v1.ImagesInUseResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#swarmpy/api/v1/service_images.proto\x12\x0eswarmpy.api.v1\"#\n\x12ImagesInUseRequest\x12\r\n\x05names\x18\x01 \x03(\t\"$\n\x13ImagesInUseResponse\x12\r\n\x05names\x18\x01 \x03(\t\"\x1e\n\rExpiredImages\x12\r\n\x05names\x18\x01 \x03(\t2\xaa\x01\n\rServiceImages\x12P\n\x05InUse\x12\".swarmpy.api.v1.ImagesInUseRequest\x1a#.swarmpy.api.v1.ImagesInUseResponse\x12G\n\x07\x45xpired\x12\x1d.swarmpy.api.v1.ExpiredImages\x1a\x1d.swarmpy.api.v1.ExpiredImagesb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,6 +35,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_IMAGESINUSEREQUEST']._serialized_end=90
   _globals['_IMAGESINUSERESPONSE']._serialized_start=92
   _globals['_IMAGESINUSERESPONSE']._serialized_end=128
-  _globals['_SERVICEIMAGES']._serialized_start=130
-  _globals['_SERVICEIMAGES']._serialized_end=227
+  _globals['_EXPIREDIMAGES']._serialized_start=130
+  _globals['_EXPIREDIMAGES']._serialized_end=160
+  _globals['_SERVICEIMAGES']._serialized_start=163
+  _globals['_SERVICEIMAGES']._serialized_end=333
 # @@protoc_insertion_point(module_scope)

@@ -39,6 +39,11 @@ class ServiceImagesStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ImagesInUseRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ImagesInUseResponse.FromString,
                 _registered_method=True)
+        self.Expired = channel.unary_unary(
+                '/swarmpy.api.v1.ServiceImages/Expired',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ExpiredImages.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ExpiredImages.FromString,
+                _registered_method=True)
 
 
 class ServiceImagesServicer:
@@ -51,6 +56,13 @@ class ServiceImagesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Expired(self, request, context):
+        """Like InUse, it needs a session.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ServiceImagesServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -58,6 +70,11 @@ def add_ServiceImagesServicer_to_server(servicer, server):
                     servicer.InUse,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ImagesInUseRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ImagesInUseResponse.SerializeToString,
+            ),
+            'Expired': grpc.unary_unary_rpc_method_handler(
+                    servicer.Expired,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ExpiredImages.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_service__images__pb2.ExpiredImages.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -87,6 +104,33 @@ class ServiceImages:
             '/swarmpy.api.v1.ServiceImages/InUse',
             swarmpy_dot_api_dot_v1_dot_service__images__pb2.ImagesInUseRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_service__images__pb2.ImagesInUseResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Expired(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.ServiceImages/Expired',
+            swarmpy_dot_api_dot_v1_dot_service__images__pb2.ExpiredImages.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_service__images__pb2.ExpiredImages.FromString,
             options,
             channel_credentials,
             insecure,

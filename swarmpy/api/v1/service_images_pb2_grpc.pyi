@@ -33,12 +33,16 @@ class ServiceImagesStub:
     def __new__(cls, channel: _aio.Channel) -> ServiceImagesAsyncStub: ...
     InUse: _grpc.UnaryUnaryMultiCallable[_service_images_pb2.ImagesInUseRequest, _service_images_pb2.ImagesInUseResponse]
     """Fails unless the caller has a session with this manager. The caller learns only about names that it already knows."""
+    Expired: _grpc.UnaryUnaryMultiCallable[_service_images_pb2.ExpiredImages, _service_images_pb2.ExpiredImages]
+    """Like InUse, it needs a session."""
 
 @_typing.type_check_only
 class ServiceImagesAsyncStub(ServiceImagesStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     InUse: _aio.UnaryUnaryMultiCallable[_service_images_pb2.ImagesInUseRequest, _service_images_pb2.ImagesInUseResponse]  # type: ignore[assignment]
     """Fails unless the caller has a session with this manager. The caller learns only about names that it already knows."""
+    Expired: _aio.UnaryUnaryMultiCallable[_service_images_pb2.ExpiredImages, _service_images_pb2.ExpiredImages]  # type: ignore[assignment]
+    """Like InUse, it needs a session."""
 
 class ServiceImagesServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -48,5 +52,13 @@ class ServiceImagesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_service_images_pb2.ImagesInUseResponse, _abc.Awaitable[_service_images_pb2.ImagesInUseResponse]]:
         """Fails unless the caller has a session with this manager. The caller learns only about names that it already knows."""
+
+    @_abc_1.abstractmethod
+    def Expired(
+        self,
+        request: _service_images_pb2.ExpiredImages,
+        context: _ServicerContext,
+    ) -> _typing.Union[_service_images_pb2.ExpiredImages, _abc.Awaitable[_service_images_pb2.ExpiredImages]]:
+        """Like InUse, it needs a session."""
 
 def add_ServiceImagesServicer_to_server(servicer: ServiceImagesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -65,6 +65,7 @@ def test_the_calls_that_need_no_user_are_only_these():
         "ImageDirectory/LocateImage",
         "ImageDirectory/ReportBlobs",
         "Payloads/GetPayload",
+        "ServiceImages/Expired",
         "ServiceImages/InUse",
         "Tunnels/ReceiveRequests",
         "Tunnels/SendResponses",

@@ -6,12 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.api.v1.service_images_pb2 import ImagesInUseRequest
+from swarmpy.api.v1.service_images_pb2 import ExpiredImages, ImagesInUseRequest
 from swarmpy.errors import SwarmError
 from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, SWARM_IMAGES
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.swarm_image import SwarmImage
 from tests.support.store import FakeProposer, running_store
 
 DIGEST = "sha256:" + "a" * 64
@@ -38,3 +39,13 @@ async def test_current_previous_and_stored_versions_are_in_use():
         assert (await servicer.InUse(request, "n1")).names == used
         with pytest.raises(SwarmError, match="no session"):
             await servicer.InUse(request, "n2")
+
+
+async def test_swarm_images_without_a_row_have_expired():
+    kept, gone = (f"swarmpy.internal/shop/{name}@{DIGEST}" for name in ("kept", "gone"))
+    async with running_store(FakeProposer()) as store:
+        await store.update(lambda tx: tx.create(SWARM_IMAGES, SwarmImage(id=kept)))
+        servicer = ServiceImagesServicer(store, lambda: {"n1"}, lambda node_id: SimpleNamespace(node_id=node_id))
+        assert (await servicer.Expired(ExpiredImages(names=[kept, gone]), "n1")).names == [gone]
+        with pytest.raises(SwarmError, match="no session"):
+            await servicer.Expired(ExpiredImages(names=[gone]), "n2")
