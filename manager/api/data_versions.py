@@ -92,7 +92,7 @@ class ConfigOrSecretUpdater(Generic[T]):
         if spec.name != row.name:
             raise invalid(f"{noun} {row.name} cannot be renamed to {spec.name!r}: create a new {noun} instead")
         check_feature_level(view, f"versions of {noun}s", features.FILES)
-        number = row.number + (not _has_same_data(view, row, spec))
+        number = row.number + (not has_same_data(view, row, spec))
         if isinstance(row, Secret) and number != row.number:
             check_new_secret_data(view, row.name, spec.data, self._clock.now())
         if options.dry_run:
@@ -151,7 +151,7 @@ class ConfigOrSecretUpdater(Generic[T]):
         return ConfigOrSecretUpdateResult(without_data(row), tuple(updated_ids), tuple(warnings))
 
 
-def _has_same_data(view: StoreView, row: Config | Secret, spec: ConfigSpec | SecretSpec) -> bool:
+def has_same_data(view: StoreView, row: Config | Secret, spec: ConfigSpec | SecretSpec) -> bool:
     """Return whether the row already has the spec's data and template driver, so that no new version is needed."""
     return row.spec.template_driver == spec.template_driver and compare_digest(read_plaintext(view, row), spec.data)
 

@@ -19,7 +19,6 @@ from swarmpy.manager.deploys.results import stack_deploys, with_result
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import STACK_DEPLOYS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
 from swarmpy.model.access import Role
 from swarmpy.model.deploys import DeployedService, DeployTicket, StackDeploy
 from swarmpy.model.service import SourceRevision
@@ -38,8 +37,6 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
 
     async def GetDeployTicket(self, request: pb.GetDeployTicketRequest, context: Any) -> pb.GetDeployTicketResponse:
-        if cluster_level(self._store.view()) < STACK_DEPLOYS.level:
-            return pb.GetDeployTicketResponse()
         ticket = pb.DeployTicket(revision=self._store.revision, issued_at=self._clock.now())
         return pb.GetDeployTicketResponse(ticket=ticket)
 

@@ -1,8 +1,9 @@
-"""Dry runs of the allow-list, with which a client checks a whole stack before it changes anything."""
+"""Dry runs of writes, with which a client checks a whole stack before it changes anything."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import islice
 from typing import Any, Final
 
 from swarmpy.api.v1 import control_pb2 as pb
@@ -10,6 +11,7 @@ from swarmpy.errors import InvalidSpecError, Problem, invalid
 from swarmpy.manager.access.admission import confine, describe, review
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import FilteredView
+from swarmpy.manager.api.conflicts import find_conflicts
 from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
@@ -33,9 +35,10 @@ _SPECS: Final[Mapping[str, tuple[type[Any], Table[Any], Callable[[Any], list[Pro
 
 
 def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecResponse:
-    """Return what the allow-list would refuse if the current caller stored a spec. `view` must be unfiltered.
+    """Return what the allow-list would refuse if the current caller stored a spec, or else its conflicts.
 
     An object of the same name that the caller cannot deploy counts as missing, so that nothing about it is revealed.
+    `view` must be unfiltered.
 
     Raises:
         SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
@@ -64,4 +67,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
         needs += review(view, caller, spec, before, is_new_data=table in (SECRETS, CONFIGS))
     for need in needs[:MAX_REFUSALS]:
         response.refusals.add(path=need.path, message=describe(need))
+    if not needs:  # as for a write: the conflicts of a forbidden name or port would reveal other stacks' objects
+        for problem in islice(find_conflicts(view, table, spec, frozenset(request.replaced)), MAX_REFUSALS):
+            response.conflicts.add(path=problem.path, message=problem.message)
     return response

@@ -59,7 +59,7 @@ class NetworksApi:
                     Code.ALREADY_EXISTS, f"network with name {spec.name} already exists: choose another name"
                 )
             if spec.subnet:
-                _check_overlap(tx, spec)
+                check_overlap(tx, spec)
             return tx.create(NETWORKS, _reserve_node_addresses(tx, network) if spec.is_lan else network)
 
         return await self._store.update(change, request_id=request_id)
@@ -126,7 +126,7 @@ def _reserve_node_addresses(view: StoreView, network: Network) -> Network:
     return msgspec.structs.replace(network, spec=msgspec.structs.replace(spec, aux_addresses=aux_addresses))
 
 
-def _check_overlap(view: StoreView, spec: NetworkSpec) -> None:
+def check_overlap(view: StoreView, spec: NetworkSpec) -> None:
     """Reject a subnet that overlaps another network's, or that would hide a node's address or route from tasks.
 
     A subnet that is only part of a node's route is allowed: only the user knows whether those addresses are in use.

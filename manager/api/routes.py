@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse
 from typing import Final
 
-from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.errors import Code, Problem, SwarmError, invalid, not_found, precondition
 from swarmpy.manager.access.visibility import may_see, unfiltered, visible
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.certificates.rows import read_secret
@@ -36,22 +36,18 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
             INVALID_ARGUMENT for unusable data in a secret; FAILED_PRECONDITION for too many routes.
     """
     stored = view.get(SERVICES, service_id)
-    _check_new_ports(view, spec, stored.spec if stored else None, service_id)
+    stored_spec = stored.spec if stored else None
+    for problem in edge_port_conflicts(view, spec, stored_spec, _others(view, service_id)):
+        raise SwarmError(Code.ALREADY_EXISTS, problem.message)
     before = set(stored.spec.routes if stored else ())
     changed = [route for route in spec.routes if route not in before]
     if not changed:
         return
     if (added := len(spec.routes) - len(before)) > 0 and added + sum(1 for _ in all_routes(view)) > MAX_ROUTES:
         raise precondition(f"a swarm can have at most {MAX_ROUTES} routes: remove some, or use a wildcard host")
-    routed = [service for service in view.all(SERVICES) if service.spec.routes]
-    claims = claims_of_others(filter(may_see, routed), service_id)
-    hidden_claims = claims_of_others(filterfalse(may_see, routed), service_id)
+    for problem in route_conflicts(spec, stored_spec, _others(view, service_id)):
+        raise SwarmError(Code.ALREADY_EXISTS, problem.message)
     for route in changed:
-        if conflict := claims.conflict(route, is_exclusive=is_dashboard(spec)):
-            raise SwarmError(Code.ALREADY_EXISTS, conflict)
-        if hidden_claims.conflict(route):
-            message = f"route {route.address} conflicts with a route of another stack: use another host"
-            raise SwarmError(Code.ALREADY_EXISTS, message)
         for name in route.secret_names:
             if not visible(view).find(SECRETS, "name", name):
                 raise not_found(f"route {route.address}: secret {name} not found: create it first")
@@ -62,6 +58,26 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
     for name in {route.tls_secret for route in changed if route.tls is TlsMode.SECRET}:
         hosts = [host for route in changed if route.tls_secret == name for host in route.hosts]
         _check_certificate(name, read_secret(view, name), [one for one in hosts if (name, one) not in checked], now_s)
+
+
+def _others(view: StoreView, service_id: str) -> Iterator[Service]:
+    yield from (one for one in view.all(SERVICES) if one.id != service_id)
+
+
+def route_conflicts(spec: ServiceSpec, before: ServiceSpec | None, others: Iterable[Service]) -> Iterator[Problem]:
+    """Yield the new and changed routes of a spec that conflict with those of other services."""
+    routed = [service for service in others if service.spec.routes]
+    claims = claims_of_others(filter(may_see, routed), "")
+    hidden_claims = claims_of_others(filterfalse(may_see, routed), "")
+    unchanged = set(before.routes if before else ())
+    for number, route in enumerate(spec.routes):
+        if route in unchanged:
+            continue
+        if conflict := claims.conflict(route, is_exclusive=is_dashboard(spec)):
+            yield Problem(f"routes[{number}]", conflict)
+        elif hidden_claims.conflict(route):
+            message = f"route {route.address} conflicts with a route of another stack: use another host"
+            yield Problem(f"routes[{number}]", message)
 
 
 def check_new_secret_data(view: StoreView, name: str, data: bytes, now_s: float) -> None:
@@ -82,15 +98,18 @@ def _check_data_for_routes(services: Iterable[Service], name: str, data: bytes, 
         _check_htpasswd(name, data)
 
 
-def _check_new_ports(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None, service_id: str) -> None:
-    """Reject a port that HAProxy holds. It would not be served now, and would take the routes' place after a reboot."""
+def edge_port_conflicts(
+    view: StoreView, spec: ServiceSpec, before: ServiceSpec | None, others: Iterable[Service]
+) -> Iterator[Problem]:
+    """Yield the new ports that HAProxy holds. They would not be served now, and would displace it after a reboot."""
     taken = _edge_ports_published_by(view, spec) - (_edge_ports_published_by(view, before) if before else set())
-    if taken and (spec.routes or any(one.spec.routes for one in view.all(SERVICES) if one.id != service_id)):
-        raise SwarmError(
-            Code.ALREADY_EXISTS,
-            f"port {min(taken)}/tcp is used by routes: publish another port, give the service a route instead, or "
-            "have an admin change --route-http-port and --route-https-port with `swarmpy swarm update`",
-        )
+    if taken and (spec.routes or any(one.spec.routes for one in others)):
+        for number in sorted(taken):
+            yield Problem(
+                f"endpoint.ports[{[port.published for port in spec.endpoint.ports].index(number)}]",
+                f"port {number}/tcp is used by routes: publish another port, give the service a route instead, or "
+                "have an admin change --route-http-port and --route-https-port with `swarmpy swarm update`",
+            )
 
 
 def _edge_ports_published_by(view: StoreView, spec: ServiceSpec) -> set[int]:

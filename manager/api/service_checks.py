@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.errors import Code, Problem, SwarmError, invalid
 from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.routes import route_warnings
@@ -64,32 +64,35 @@ def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> Netwo
 
 
 def check_ports(view: StoreView, spec: ServiceSpec, service_id: str) -> None:
-    """Reject a port that another service has requested or been allocated, or that the mesh uses.
+    """Raise ALREADY_EXISTS for the first of a service's `port_conflicts`."""
+    if spec.endpoint.ports:
+        for problem in port_conflicts(view, spec, (one for one in view.all(SERVICES) if one.id != service_id)):
+            raise SwarmError(Code.ALREADY_EXISTS, problem.message)
+
+
+def port_conflicts(view: StoreView, spec: ServiceSpec, others: Iterable[Service]) -> Iterator[Problem]:
+    """Yield the ports that another service has requested or been allocated, or that the mesh uses.
 
     Two services may publish the same port in host mode, since their tasks are then placed on different nodes.
-
-    Raises:
-        SwarmError: ALREADY_EXISTS.
     """
-    requested = [port for port in spec.endpoint.ports if port.published]
+    requested = {f"endpoint.ports[{number}]": port for number, port in enumerate(spec.endpoint.ports) if port.published}
     if not requested:
         return
     mesh = get_cluster(view).spec.mesh
-    if mesh is not None and any((port.published, port.transport) == (mesh.port, Transport.UDP) for port in requested):
-        raise SwarmError(Code.ALREADY_EXISTS, f"port {mesh.port}/udp is used by the mesh: publish another port")
-    numbers = {port.published for port in requested}
-    for other in view.all(SERVICES):
-        if other.id == service_id:
-            continue
+    for path, port in requested.items():
+        if mesh is not None and (port.published, port.transport) == (mesh.port, Transport.UDP):
+            yield Problem(path, f"port {mesh.port}/udp is used by the mesh: publish another port")
+    numbers = {port.published for port in requested.values()}
+    for other in others:
         for other_port in _published_ports(other):
             if other_port.published not in numbers:
                 continue
-            for port in requested:
+            for path, port in requested.items():
                 if published_ports_conflict(port, other_port):
                     mode_note = " in host mode" if other_port.mode is PublishMode.HOST else ""
                     owner = f"service {other.name}" if may_see(other) else "a service of another stack"
-                    raise SwarmError(
-                        Code.ALREADY_EXISTS,
+                    yield Problem(
+                        path,
                         f"port {port.published}/{enum_name(port.transport)} is already published{mode_note} by "
                         f"{owner}: choose another port, or remove that service",
                     )

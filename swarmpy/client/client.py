@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from swarmpy.client.cluster import ClusterCalls
     from swarmpy.client.configs import Configs
     from swarmpy.client.containers import Containers
+    from swarmpy.client.deploys import Deploys
     from swarmpy.client.images import Images
     from swarmpy.client.local import LocalNode
     from swarmpy.client.local_networks import LocalNetworks
@@ -387,6 +388,13 @@ class Client:
 
         stub = self._transport.control(swarm_images_pb2, "SwarmImages")
         return SwarmImages(stub, self._call, lambda node_id: self.on_node(node_id).image_copies)
+
+    @cached_property
+    def deploys(self) -> Deploys:
+        from swarmpy.api.v1 import deploys_pb2
+        from swarmpy.client.deploys import Deploys
+
+        return Deploys(self._transport.control(deploys_pb2, "Deploys"), self._call)
 
     @cached_property
     def upgrades(self) -> Upgrades:

@@ -7,8 +7,6 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from msgspec.structs import replace
-
 from swarmpy.client.completion import run_progress, run_to_wait_for
 from swarmpy.client.early_exits import EarlyExits, exit_reason
 from swarmpy.client.progress import OUTDATED, Progress, SlotProgress, state_word, trouble
@@ -33,7 +31,7 @@ from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeState, RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
-from swarmpy.model.template import Template, target_ports, task_template
+from swarmpy.model.template import lasting_template, target_ports, task_template
 from swarmpy.model.wishes import desired_node_ids
 
 __all__ = ["Convergence", "Progress", "SlotProgress", "goes_by_nodes", "state_word"]
@@ -338,7 +336,7 @@ class Convergence:
         """Return whether the version that this mutation rolls out has been replaced by one with other tasks."""
         if self._rolled_out is None or self._service.spec_version <= self._spec_version:
             return False
-        return _lasting_template(self._rolled_out) != _lasting_template(self._service.spec)
+        return lasting_template(self._rolled_out) != lasting_template(self._service.spec)
 
     def _given_up_message(self, slots: Iterable[SlotProgress]) -> str:
         """Return the failure message for the first slot whose restart policy has given up, or "" if none has."""
@@ -366,16 +364,6 @@ def needs_nodes(service: Service, tasks: Iterable[Task]) -> bool:
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:
     """Return whether tasks of this version can stay, because only their placement rules have changed."""
     return task_template(version.task, version.ports) == task_template(spec.task, target_ports(spec))
-
-
-def _lasting_template(spec: ServiceSpec) -> Template:
-    """Return the task template without what restarts and rotations change, since those carry an update forward."""
-    container = spec.task.container
-    secrets, configs = (
-        tuple(replace(one, payload="") for one in ones) for ones in (container.secrets, container.configs)
-    )
-    task = replace(spec.task, force_update=0, container=replace(container, secrets=secrets, configs=configs))
-    return task_template(task, target_ports(spec))
 
 
 def _recency_key(task: Task) -> tuple[int, float, int]:

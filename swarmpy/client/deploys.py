@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from swarmpy.api.v1 import deploys_pb2 as pb
 from swarmpy.client.call import CURRENT_DEPLOY, Caller
-from swarmpy.errors import Code, SwarmError
 from swarmpy.model.deploys import DeployTicket, StackDeploy
 from swarmpy.model.service import SourceRevision
 from swarmpy.rpc.convert import fill, from_proto
@@ -29,15 +28,10 @@ class Deploys:
         response = await self._call(self._stub.ListDeploys, pb.ListDeploysRequest(stack=stack))
         return [from_proto(one, StackDeploy) for one in response.deploys]
 
-    async def ticket(self) -> DeployTicket | None:
-        """Return the start of a deploy, which orders it among others; None while a manager runs 0.4.0 or earlier."""
-        try:
-            response = await self._call(self._stub.GetDeployTicket, pb.GetDeployTicketRequest())
-        except SwarmError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
-            return None
-        return from_proto(response.ticket, DeployTicket) if response.HasField("ticket") else None
+    async def ticket(self) -> DeployTicket:
+        """Return the start of a deploy, which orders it among others."""
+        response = await self._call(self._stub.GetDeployTicket, pb.GetDeployTicketRequest())
+        return from_proto(response.ticket, DeployTicket)
 
     async def begin(
         self,

@@ -48,10 +48,12 @@ class Rebalanced(Model, frozen=True):
 class SpecCheck(Model, frozen=True):
     """The result of a dry run: what is refused to `user` and, for a service, the spec that would be stored.
 
-    `warnings` say what storing it would mean for the service's data.
+    `warnings` say what storing it would mean for the service's data. `conflicts` are the names, ports and routes that
+    are taken, and other reasons for which the write would fail; they are reported only if nothing is refused.
     """
 
     refusals: tuple[Problem, ...] = ()
     service: ServiceSpec | None = None
     user: str = ""
     warnings: tuple[str, ...] = ()
+    conflicts: tuple[Problem, ...] = ()

@@ -360,18 +360,24 @@ class Services:
         request = pb.AcknowledgeDataRequest(request_id=self._call.request_id(), ref=ref)
         return tuple((await self._call(self._stub.AcknowledgeData, request, timeout_s)).data)
 
-    async def check(self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec) -> SpecCheck:
-        """Return what the allow-list for deployers would refuse if this user stored the spec. Nothing is changed.
+    async def check(
+        self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, *, replaced: Sequence[str] = ()
+    ) -> SpecCheck:
+        """Return why the managers would refuse it if this user stored the spec. Nothing is changed.
+
+        Args:
+            replaced: the names of services of the same stack whose ports and routes count as free.
 
         Raises:
             SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
         """
-        request = pb.CheckSpecRequest()
+        request = pb.CheckSpecRequest(replaced=replaced)
         fill(getattr(request, type(spec).__name__.removesuffix("Spec").lower()), spec)
         response = await self._call(self._stub.CheckSpec, request)
         stored = from_proto(response.service, ServiceSpec) if response.HasField("service") else None
         refusals = tuple(Problem(one.path, one.message) for one in response.refusals)
-        return SpecCheck(refusals, stored, response.user, tuple(response.warnings))
+        conflicts = tuple(Problem(one.path, one.message) for one in response.conflicts)
+        return SpecCheck(refusals, stored, response.user, tuple(response.warnings), conflicts)
 
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
         """Return the scheduler's evaluation of each node for the service's next task."""

@@ -14,8 +14,11 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.service import SourceRevision
 from swarmpy.model.task import sanitize_text
 
+SUBJECT: Final = "%s"
+AUTHOR: Final = "%an"
+
 _TIMEOUT_S: Final = 10.0
-_MAX_SUBJECT: Final = 72
+_MAX_FIELD_LENGTH: Final = 72
 _COMMIT: Final = re.compile(r"^# branch\.oid ([0-9a-f]{40,64})$", re.MULTILINE)
 
 
@@ -38,15 +41,15 @@ async def read_revision(directory: Path, environ: Mapping[str, str]) -> SourceRe
     return SourceRevision(commit=commit[1], is_dirty=any(not line.startswith("#") for line in output.splitlines()))
 
 
-async def read_subject(directory: Path, commit: str, environ: Mapping[str, str]) -> str:
-    """Return the first line of a commit's message, shortened; empty if the directory's repository does not have it."""
+async def read_commit_field(directory: Path, commit: str, environ: Mapping[str, str], field: str) -> str:
+    """Return a commit's SUBJECT or AUTHOR, shortened; empty if the directory's repository does not have the commit."""
     path = shutil.which("git", path=environ.get("PATH"))
     if path is None or not re.fullmatch(r"[0-9a-f]+", commit):
         return ""
-    show = ("log", "-1", "--no-show-signature", "--format=%s", commit, "--")
+    show = ("log", "-1", "--no-show-signature", f"--format={field}", commit, "--")
     try:
         async with asyncio.timeout(_TIMEOUT_S):
-            subject = sanitize_text((await Program(path, environ).capture("-C", str(directory), *show)).strip())
+            text = sanitize_text((await Program(path, environ).capture("-C", str(directory), *show)).strip())
     except (SwarmError, TimeoutError):
         return ""
-    return subject if len(subject) <= _MAX_SUBJECT else f"{subject[: _MAX_SUBJECT - 3]}..."
+    return text if len(text) <= _MAX_FIELD_LENGTH else f"{text[: _MAX_FIELD_LENGTH - 3]}..."

@@ -148,16 +148,35 @@ def group_builds(
 
 
 def in_build_order(images: Sequence[StackImage]) -> list[StackImage]:
-    """Return the images with each after those that it uses: as additional contexts, or by name in its Dockerfile."""
+    """Return the images with each after those that it uses."""
+    return [images[number] for number in TopologicalSorter(_base_images(images)).static_order()]
+
+
+def with_base_images(images: Sequence[StackImage], wanted: Sequence[StackImage]) -> tuple[StackImage, ...]:
+    """Return those of a stack's images that are `wanted`, or that those use, even indirectly."""
+    bases = _base_images(images)
+    if find_cycle(bases):  # only `--build` needs the bases, and it refuses a cycle
+        return tuple(wanted)
+    needed = {number for number, image in enumerate(images) if image in wanted}
+    for number in reversed(list(TopologicalSorter(bases).static_order())):
+        if number in needed:
+            needed.update(bases[number])
+    return tuple(images[number] for number in sorted(needed))
+
+
+def _base_images(images: Sequence[StackImage]) -> dict[int, list[int]]:
+    """Return, by index, the images that each one uses: as additional contexts, or by name in its Dockerfile."""
     numbers = {short: number for number, image in enumerate(images) for short in image.services}
-    bases = {n: [numbers[short] for short in image.build.base_services.values()] for n, image in enumerate(images)}
+    bases = {
+        n: [numbers[k] for k in image.build.base_services.values() if k in numbers] for n, image in enumerate(images)
+    }
     tagged = {tag: number for number, image in enumerate(images) for tag in image.build.tags}
     for number, image in enumerate(images):
         for base in (tagged[name] for name in _named_images(image.build) if name in tagged):
             # In a cycle, the name can only mean an image that exists already.
             if not find_cycle({**bases, number: [*bases[number], base]}):
                 bases[number].append(base)
-    return [images[number] for number in TopologicalSorter(bases).static_order()]
+    return bases
 
 
 def _named_images(build: ComposeBuild) -> Iterator[str]:

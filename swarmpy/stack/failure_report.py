@@ -24,6 +24,7 @@ def failure_report(
     *,
     data: Sequence[str],
     rolled_back: Collection[str],
+    is_latest: bool = True,
 ) -> str:
     """Return the lines that follow a deploy's error; empty if it concerned one object, which the error describes.
 
@@ -31,6 +32,7 @@ def failure_report(
         sent: the steps that the managers accepted.
         data: the secrets and configs that got new data, such as `secret shop_key`.
         rolled_back: the names of the services that have since returned to their earlier version.
+        is_latest: False if the stack has been deployed again since. An undo would then take back that deploy.
     """
     if len({step.name for step in steps if step.action in _LABELS}) + len(data) <= 1:
         return ""
@@ -50,7 +52,7 @@ def failure_report(
         undo.append(f"run `swarmpy service rm {' '.join(groups['Created'])}`")
     if groups["Removed"] or data:  # a rollback creates nothing, and leaves secrets and configs as they are
         undo = ["deploy the earlier files with --prune"]
-    if undo:
+    if undo and is_latest:
         lines.append(f"To undo it, {' and '.join(undo)}.")
     return "".join(f"\n{line}" for line in lines)
 

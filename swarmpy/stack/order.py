@@ -50,6 +50,14 @@ def find_cycle(after: Mapping[T, Iterable[T]]) -> tuple[T, ...]:
     return ()
 
 
+def all_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, ...]]:
+    """Return, by short name, the services that each one depends on, even indirectly."""
+    found: dict[str, tuple[str, ...]] = {}
+    for service in sort_by_dependencies(services):
+        found[service.short] = tuple(dict.fromkeys(one for direct in service.after for one in (*found[direct], direct)))
+    return found
+
+
 def hook_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, ...]]:
     """Return, by short name, the services with a before-update command that each one depends on, even indirectly."""
     with_hook = {service.short for service in services if service.spec.release.before_update is not None}

@@ -31,7 +31,7 @@ def locate(origin: Declaration, problems: Iterable[Problem]) -> Iterator[StackDi
         if isinstance(origin, StackService):
             path, key = f"services.{origin.short}", _service_key(origin, node, problem.path)
         elif isinstance(origin, StackNetwork):
-            path, key = origin.path, network_key(problem.path)
+            path, key = origin.path, "external" if origin.spec is None else network_key(problem.path)
         else:
             path, key = origin.path, problem.path
         yield StackDiagnostic(node_at(node, key).place, f"{path}.{key}".rstrip("."), f": {problem.message}")
@@ -43,13 +43,18 @@ def _service_key(service: StackService, node: YamlNode, field: str) -> str:
     return compose_key(field, service.spec, service.source_keys)
 
 
-def refusal_error(user: str, stack: str, diagnostics: Iterable[StackDiagnostic]) -> SwarmError:
-    """Return the PERMISSION_DENIED error that lists all refusals by file and line."""
-    lines = list(format_diagnostics(diagnostics))
+def deploy_error(
+    user: str, stack: str, refusals: Sequence[StackDiagnostic], errors: Sequence[StackDiagnostic]
+) -> SwarmError:
+    """Return the error that lists all problems by file and line. With `refusals`, it is PERMISSION_DENIED."""
+    lines = list(format_diagnostics((*refusals, *errors)))
     if len(lines) > MAX_ERRORS:
         lines[MAX_ERRORS:] = [f"and {len(lines) - MAX_ERRORS} more"]
-    heading = f"{user} may not deploy stack {stack} without more permissions from an admin, so nothing was changed:"
-    return SwarmError(Code.PERMISSION_DENIED, "\n  ".join((heading, *lines)))
+    heading = f"stack {stack} cannot be deployed"
+    if refusals:
+        heading = f"{user} may not deploy stack {stack} without more permissions from an admin"
+    message = "\n  ".join((f"{heading}, so nothing was changed:", *lines))
+    return SwarmError(Code.PERMISSION_DENIED if refusals else Code.FAILED_PRECONDITION, message)
 
 
 def check_steps(

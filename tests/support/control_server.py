@@ -151,6 +151,9 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
     def __init__(self, cluster: FakeCluster) -> None:
         self._cluster = cluster
 
+    def CheckSpec(self, request: Any, context: Any) -> Any:
+        return pb.CheckSpecResponse(service=request.service if request.HasField("service") else None)
+
     def GetJoinTokens(self, request: Any, context: Any) -> Any:
         response = pb.GetJoinTokensResponse(addr="127.0.0.1:2377")
         fill(response.tokens, self._cluster.tokens)

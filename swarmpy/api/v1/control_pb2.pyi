@@ -1006,11 +1006,14 @@ class CreateServiceRequest(_message.Message):
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
     TAKE_ROUTES_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     deploy_id: _builtins.str
     """the same for all changes of one stack deploy, which RollbackStack undoes together"""
     take_routes: _builtins.bool
     """other services of its stack lose the routes that conflict, in the same transaction"""
+    in_deploy: _builtins.str
+    """the id from Deploys.BeginDeploy, if the write is part of a stack deploy"""
     @_builtins.property
     def spec(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1030,10 +1033,11 @@ class CreateServiceRequest(_message.Message):
         deploy_id: _builtins.str = ...,
         take_routes: _builtins.bool = ...,
         source: _types_pb2.SourceRevision | None = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "request_id", b"request_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1332,6 +1336,7 @@ class CheckSpecRequest(_message.Message):
     NETWORK_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def service(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1340,6 +1345,10 @@ class CheckSpecRequest(_message.Message):
     def secret(self) -> _types_pb2.SecretSpec: ...
     @_builtins.property
     def config(self) -> _types_pb2.ConfigSpec: ...
+    @_builtins.property
+    def replaced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """services of the same stack that give up their ports and routes in the same deploy"""
+
     def __init__(
         self,
         *,
@@ -1347,10 +1356,11 @@ class CheckSpecRequest(_message.Message):
         network: _types_pb2.NetworkSpec | None = ...,
         secret: _types_pb2.SecretSpec | None = ...,
         config: _types_pb2.ConfigSpec | None = ...,
+        replaced: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "replaced", b"replaced", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config"]  # noqa: Y015
     _WhichOneofArgType_spec: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
@@ -1387,6 +1397,7 @@ class CheckSpecResponse(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    CONFLICTS_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """the caller"""
     @_builtins.property
@@ -1399,6 +1410,10 @@ class CheckSpecResponse(_message.Message):
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """what storing the spec would mean for the service's data"""
 
+    @_builtins.property
+    def conflicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckSpecResponse.Refusal]:
+        """taken names, ports and routes, and the like; empty if there are refusals"""
+
     def __init__(
         self,
         *,
@@ -1406,10 +1421,11 @@ class CheckSpecResponse(_message.Message):
         service: _types_pb2.ServiceSpec | None = ...,
         user: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        conflicts: _abc.Iterable[Global___CheckSpecResponse.Refusal] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1677,6 +1693,7 @@ class UpdateServiceRequest(_message.Message):
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
     TAKE_ROUTES_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
     version: _builtins.int
@@ -1685,6 +1702,8 @@ class UpdateServiceRequest(_message.Message):
     deploy_id: _builtins.str
     """as in CreateServiceRequest"""
     take_routes: _builtins.bool
+    """as in CreateServiceRequest"""
+    in_deploy: _builtins.str
     """as in CreateServiceRequest"""
     @_builtins.property
     def spec(self) -> _types_pb2.ServiceSpec: ...
@@ -1708,10 +1727,11 @@ class UpdateServiceRequest(_message.Message):
         deploy_id: _builtins.str = ...,
         take_routes: _builtins.bool = ...,
         source: _types_pb2.SourceRevision | None = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1884,9 +1904,12 @@ class RemoveServiceRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REF_FIELD_NUMBER: _builtins.int
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
     deploy_id: _builtins.str
+    """as in CreateServiceRequest"""
+    in_deploy: _builtins.str
     """as in CreateServiceRequest"""
     def __init__(
         self,
@@ -1894,10 +1917,11 @@ class RemoveServiceRequest(_message.Message):
         request_id: _builtins.str = ...,
         ref: _builtins.str = ...,
         deploy_id: _builtins.str = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deploy_id", b"deploy_id", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1928,7 +1952,10 @@ class CreateConfigRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     @_builtins.property
     def spec(self) -> _types_pb2.ConfigSpec: ...
     def __init__(
@@ -1936,10 +1963,11 @@ class CreateConfigRequest(_message.Message):
         *,
         request_id: _builtins.str = ...,
         spec: _types_pb2.ConfigSpec | None = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2119,10 +2147,13 @@ class UpdateConfigRequest(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
     version: _builtins.int
     """the config version that the change is based on; 0: skip the check"""
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     @_builtins.property
     def spec(self) -> _types_pb2.ConfigSpec: ...
     @_builtins.property
@@ -2135,10 +2166,11 @@ class UpdateConfigRequest(_message.Message):
         version: _builtins.int = ...,
         spec: _types_pb2.ConfigSpec | None = ...,
         options: Global___DataUpdate | None = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["options", b"options", "ref", b"ref", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "options", b"options", "ref", b"ref", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2216,17 +2248,21 @@ class RemoveConfigRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REF_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         ref: _builtins.str = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2257,7 +2293,10 @@ class CreateSecretRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     @_builtins.property
     def spec(self) -> _types_pb2.SecretSpec: ...
     def __init__(
@@ -2265,10 +2304,11 @@ class CreateSecretRequest(_message.Message):
         *,
         request_id: _builtins.str = ...,
         spec: _types_pb2.SecretSpec | None = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2444,9 +2484,12 @@ class UpdateSecretRequest(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
     version: _builtins.int
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     @_builtins.property
     def spec(self) -> _types_pb2.SecretSpec: ...
     @_builtins.property
@@ -2459,10 +2502,11 @@ class UpdateSecretRequest(_message.Message):
         version: _builtins.int = ...,
         spec: _types_pb2.SecretSpec | None = ...,
         options: Global___DataUpdate | None = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["options", b"options", "ref", b"ref", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "options", b"options", "ref", b"ref", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2502,17 +2546,21 @@ class RemoveSecretRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REF_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         ref: _builtins.str = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2543,7 +2591,10 @@ class CreateNetworkRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     @_builtins.property
     def spec(self) -> _types_pb2.NetworkSpec: ...
     def __init__(
@@ -2551,10 +2602,11 @@ class CreateNetworkRequest(_message.Message):
         *,
         request_id: _builtins.str = ...,
         spec: _types_pb2.NetworkSpec | None = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2735,17 +2787,21 @@ class RemoveNetworkRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REF_FIELD_NUMBER: _builtins.int
+    IN_DEPLOY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
+    in_deploy: _builtins.str
+    """as in CreateServiceRequest"""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         ref: _builtins.str = ...,
+        in_deploy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_deploy", b"in_deploy", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -558,7 +558,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CheckSpec(self, request, context):
-        """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored.
+        """Reports what the allow-list would refuse in a spec, and its conflicts. Nothing is stored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

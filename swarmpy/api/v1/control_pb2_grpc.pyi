@@ -89,7 +89,7 @@ class ControlStub:
     ExplainService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
     CheckSpec: _grpc.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]
-    """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored."""
+    """Reports what the allow-list would refuse in a spec, and its conflicts. Nothing is stored."""
     CreateConfig: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateConfigRequest, _control_pb2.CreateConfigResponse]
     GetConfig: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetConfigRequest, _control_pb2.GetConfigResponse]
     ListConfigs: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListConfigsRequest, _control_pb2.ListConfigsResponse]
@@ -177,7 +177,7 @@ class ControlAsyncStub(ControlStub):
     ExplainService: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]  # type: ignore[assignment]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
     CheckSpec: _aio.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]  # type: ignore[assignment]
-    """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored."""
+    """Reports what the allow-list would refuse in a spec, and its conflicts. Nothing is stored."""
     CreateConfig: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateConfigRequest, _control_pb2.CreateConfigResponse]  # type: ignore[assignment]
     GetConfig: _aio.UnaryUnaryMultiCallable[_control_pb2.GetConfigRequest, _control_pb2.GetConfigResponse]  # type: ignore[assignment]
     ListConfigs: _aio.UnaryUnaryMultiCallable[_control_pb2.ListConfigsRequest, _control_pb2.ListConfigsResponse]  # type: ignore[assignment]
@@ -478,7 +478,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.CheckSpecRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.CheckSpecResponse, _abc.Awaitable[_control_pb2.CheckSpecResponse]]:
-        """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored."""
+        """Reports what the allow-list would refuse in a spec, and its conflicts. Nothing is stored."""
 
     @_abc_1.abstractmethod
     def CreateConfig(

@@ -195,9 +195,7 @@ class GetDeployTicketResponse(_message.Message):
 
     TICKET_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def ticket(self) -> Global___DeployTicket:
-        """unset while a manager runs a release without this service"""
-
+    def ticket(self) -> Global___DeployTicket: ...
     def __init__(
         self,
         *,

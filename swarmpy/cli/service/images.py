@@ -56,7 +56,8 @@ class ServiceImageResolver:
         self._client = client
         self._policy = policy
         self._with_auth = with_auth
-        self._cache: dict[str, str] = {}
+        self._uploads: dict[str, str] = {}
+        self._lookups: dict[str, str | SwarmError] = {}
 
     async def resolve(self, spec: ServiceSpec, before: ServiceSpec | None = None) -> ServiceSpec:
         """Return the spec with its image pinned to a digest, if the policy requires it.
@@ -76,10 +77,25 @@ class ServiceImageResolver:
         if is_swarm_image(image):
             return _with_image(spec, await self._latest_upload(image))
         kept = image if before is None else _previous_if_same_name(image, before.task.container.image)
-        is_known = before is not None and kept is not None
-        if self._policy is ResolveImagePolicy.NEVER or (self._policy is ResolveImagePolicy.CHANGED and is_known):
-            return _with_image(spec, kept or image)
-        return _with_image(spec, await self._lookup_digest(image) or kept or image)
+        digest = await self._lookup_digest(image) if self._needs_lookup(image, before) else ""
+        return _with_image(spec, digest or kept or image)
+
+    async def look_up(self, spec: ServiceSpec, before: ServiceSpec | None) -> SwarmError | None:
+        """Query the registry as `resolve` will, and return its error instead of warning of it."""
+        image = spec.task.container.image
+        if not image or "@" in image or is_swarm_image(image) or not self._needs_lookup(image, before):
+            return None
+        found = await self._cached_query(image)
+        return found if isinstance(found, SwarmError) else None
+
+    def without_lookups(self) -> ServiceImageResolver:
+        """Return a resolver that never queries a registry, and so keeps the digests of deployed images."""
+        return ServiceImageResolver(self._session, self._client, ResolveImagePolicy.NEVER, with_auth=False)
+
+    def _needs_lookup(self, image: str, before: ServiceSpec | None) -> bool:
+        if self._policy is ResolveImagePolicy.CHANGED:
+            return before is None or _previous_if_same_name(image, before.task.container.image) is None
+        return self._policy is ResolveImagePolicy.ALWAYS
 
     async def refresh(self, spec: ServiceSpec) -> ServiceSpec:
         """For an update without `--image`, resolve the current tag again, but only under the `always` policy.
@@ -107,19 +123,31 @@ class ServiceImageResolver:
     async def _latest_upload(self, image: str) -> str:
         """Return the latest upload of a swarm image that is named without its digest."""
         repository = image.removesuffix(":latest")
-        if repository not in self._cache:
+        if repository not in self._uploads:
             uploads = (status.image for status in await self._client.swarm_images.list() if status.image.is_complete)
             found = next((one.id for one in uploads if one.id.startswith(f"{repository}@")), None)
             if found is None:
                 hint = ", whose names have no tags" if ":" in repository else ""
                 raise not_found(f"the swarm has no image {repository}: see `swarmpy image ls --swarm`{hint}")
-            self._cache[repository] = found
-        return self._cache[repository]
+            self._uploads[repository] = found
+        return self._uploads[repository]
 
     async def _lookup_digest(self, tag: str) -> str:
         """Return the image reference with its digest. On failure, warn once and return an empty string."""
-        if tag in self._cache:
-            return self._cache[tag]
+        found = await self._cached_query(tag)
+        if isinstance(found, str):
+            return found
+        if found.code is Code.INVALID_ARGUMENT:
+            raise found
+        self._session.warn_once(
+            f"Warning: cannot resolve the digest of {tag}, so nodes may run different versions of the image: "
+            f"{found.message}"
+        )
+        return ""
+
+    async def _cached_query(self, tag: str) -> str | SwarmError:
+        if tag in self._lookups:
+            return self._lookups[tag]
         import asyncio
 
         from swarmpy.cli.image.credentials import auth_for
@@ -127,18 +155,12 @@ class ServiceImageResolver:
         auth = await auth_for(self._session, tag, needed=self._with_auth)
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                found = await self._query_registry(tag, auth)
-        except (SwarmError, TimeoutError) as error:
-            if isinstance(error, SwarmError) and error.code is Code.INVALID_ARGUMENT:
-                raise
-            reason = error.message if isinstance(error, SwarmError) else f"no response within {LOOKUP_TIMEOUT_S:g} s"
-            self._session.warn(
-                f"Warning: cannot resolve the digest of {tag}, so nodes may run different versions of the image: "
-                f"{reason}"
-            )
-            found = ""
-        self._cache[tag] = found
-        return found
+                self._lookups[tag] = await self._query_registry(tag, auth)
+        except SwarmError as error:
+            self._lookups[tag] = error
+        except TimeoutError:
+            self._lookups[tag] = SwarmError(Code.DEADLINE_EXCEEDED, f"no response within {LOOKUP_TIMEOUT_S:g} s")
+        return self._lookups[tag]
 
     async def _query_registry(self, tag: str, auth: RegistryAuth | None) -> str:
         """Have the node resolve a tag or, since users may not make it connect to a host, do so from this machine."""

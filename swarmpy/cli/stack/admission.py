@@ -1,33 +1,63 @@
-"""A dry run of a deploy against the managers' allow-list, so that a refused stack changes nothing."""
+"""A dry run of a deploy's writes on the managers, so that a refused stack changes nothing."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
 
 from swarmpy.cli.stack.data import ConfigOrSecretVersion, Payloads, apply_data, list_data, with_payloads
+from swarmpy.cli.stack.images import has_placeholder
 from swarmpy.cli.stack.networks import with_network_ids
 from swarmpy.cli.stack.preparation import resolve_images
-from swarmpy.errors import not_found
+from swarmpy.client.service_results import SpecCheck
+from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError
 from swarmpy.model.access import NO_QUOTA, Role, is_granted
 from swarmpy.model.quota import quota_on
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.spec_diff.equivalence import are_equivalent
+from swarmpy.stack.networks import StackNetwork
+from swarmpy.stack.order import StackService
 from swarmpy.stack.plan import DeployAction, plan_deploy
-from swarmpy.stack.refusals import Declaration, check_steps, locate, refusal_error
+from swarmpy.stack.refusals import Declaration, check_steps, deploy_error, locate
 
 if TYPE_CHECKING:
     from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
-    from swarmpy.client.service_results import SpecCheck
+    from swarmpy.model.access import Quota
+    from swarmpy.model.config import ConfigSpec
+    from swarmpy.model.network import NetworkSpec
+    from swarmpy.model.secret import SecretSpec
     from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.diagnostics import StackDiagnostic
-    from swarmpy.stack.networks import StackNetwork
-    from swarmpy.stack.order import StackService
+
+
+@dataclass
+class StackReview:
+    """The result of a dry run: the stack as the managers would store it for `user`, and why they would not.
+
+    `refusals` need more permissions, and `errors` another file or a change of the swarm.
+    """
+
+    stack: ConvertedStack
+    user: str = ""
+    refusals: list[StackDiagnostic] = field(default_factory=list)
+    errors: list[StackDiagnostic] = field(default_factory=list)
+
+    def add(self, declared: Declaration, check: SpecCheck) -> None:
+        is_unbuilt = isinstance(declared, StackService) and has_placeholder(declared)
+        conflicts = (one for one in check.conflicts if not (is_unbuilt and one.path == "task.container.image"))
+        self.user = check.user or self.user
+        self.refusals += locate(declared, check.refusals)
+        self.errors += locate(declared, conflicts)
+
+    def raise_if_any(self, name: str) -> None:
+        if self.refusals or self.errors:
+            raise deploy_error(self.user, name, self.refusals, self.errors)
 
 
 async def admit_stack(
@@ -41,64 +71,96 @@ async def admit_stack(
     *,
     prune: bool,
 ) -> ConvertedStack:
-    """Return the stack as the managers would store it for this user. Only what a deploy would change is checked.
+    """Return a checked stack, which now has its images, as the managers would store it for this user.
+
+    Raises:
+        SwarmError: with the file and line of every problem.
+    """
+    if client.has_node:
+        return desired  # whoever can open a node's socket is an admin, whose specs are stored as they are
+    review = await review_stack(session, client, name, desired, data, existing, resolver, prune=prune)
+    review.raise_if_any(name)
+    return review.stack
+
+
+async def review_stack(
+    session: Session,
+    client: Client,
+    name: str,
+    desired: ConvertedStack,
+    data: Sequence[StackConfigOrSecret],
+    existing: Sequence[Service],
+    resolver: ServiceImageResolver,
+    *,
+    prune: bool,
+) -> StackReview:
+    """Have the managers check what a deploy would change.
 
     Args:
         data: the stack's secrets and configs, with their contents loaded.
 
     Raises:
-        SwarmError: PERMISSION_DENIED, with the file and line of every refused key.
+        SwarmError: PERMISSION_DENIED without the deployer role on the stack.
     """
-    if client.has_node:
-        return desired  # whoever can open a node's socket is an admin
-    ids = {network.name: network.id for network in await client.networks.list()}
-    payloads, changed_data = await _plan_data(session, client, name, data)
+    review = StackReview(desired)
+    ids = {network.name: network.id for network in await client.networks.list()} if desired.networks else {}
+    known = await list_data(client, data)
+    payloads, changed_data = await _plan_data(session, client, name, data, known)
     written: list[StackNetwork | StackConfigOrSecret] = [one for one in desired.networks if one.name not in ids]
-    written += changed_data
-    checks: list[tuple[Declaration, SpecCheck]] = [
-        (one, await client.services.check(one.spec)) for one in written if one.spec is not None
-    ]
+    for one in (*written, *changed_data):
+        if one.spec is not None:
+            review.add(one, await _check(client, one.spec))
     linked = (with_payloads(with_network_ids(one, ids), payloads) for one in desired.services)
     services = {one.spec.name: one for one in await resolve_images(resolver, linked, existing)}
-    admitted = await _check_services(client, services, existing, checks)
-    refusals = [one for declared, check in checks for one in locate(declared, check.refusals)]
-    if checks:
-        refusals += await _check_quota(client, name, admitted, existing, prune=prune)
-    if refusals:
-        raise refusal_error(checks[0][1].user, name, refusals)
-    await _check_external(
-        client, name, [one.name for one in desired.networks if one.spec is None and one.name not in ids], data
-    )
-    return replace(desired, services=admitted)
+    admitted = await _check_services(client, services, existing, review, prune=prune)
+    review.stack = replace(desired, services=admitted)
+    is_admin = client.has_node
+    if not client.has_node:
+        identity = await client.users.whoami()
+        if not (is_admin := is_granted(identity.grants, Role.ADMIN, name)) and review.user:
+            review.refusals += await _check_quota(client, quota_on(identity.grants, name), admitted, existing, prune)
+    missing = [*written, *(one for one in data if (one.kind.noun, one.name) not in known)]
+    for one in missing:
+        # One that is refused to the user may only be hidden.
+        if one.spec is None and (not review.refusals or one.name.startswith(f"{name}_")):
+            review.errors += _missing_external(one, name, is_admin=is_admin)
+    return review
 
 
-async def _check_external(
-    client: Client, stack: str, missing_networks: Sequence[str], data: Sequence[StackConfigOrSecret]
-) -> None:
-    """Raise NOT_FOUND for a missing external object, with a command that a deployer of the stack may run."""
-    known = await list_data(client, [one for one in data if one.spec is None])
-    missing = [("network", name, "") for name in missing_networks]
-    missing += (
-        (one.kind.noun, one.name, " FILE")
-        for one in data
-        if one.spec is None and (one.kind.noun, one.name) not in known
-    )
-    if not missing:
-        return
-    noun, name, argument = missing[0]
-    if name.startswith(f"{stack}_"):
+async def _check(
+    client: Client, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, replaced: Sequence[str] = ()
+) -> SpecCheck:
+    """Return the managers' check of a spec, with any validation errors as its conflicts."""
+    try:
+        return await client.services.check(spec, replaced=replaced)
+    except InvalidSpecError as error:
+        return SpecCheck(conflicts=error.problems)
+    except SwarmError as error:
+        if error.code is not Code.NOT_SUPPORTED:
+            raise
+        return SpecCheck()  # the managers run 0.2.0
+
+
+def _missing_external(
+    declared: StackNetwork | StackConfigOrSecret, stack: str, *, is_admin: bool
+) -> Iterator[StackDiagnostic]:
+    """Yield the error for an external object that does not exist, with a command that this user may run."""
+    name = declared.name
+    noun, argument = ("network", "") if isinstance(declared, StackNetwork) else (declared.kind.noun, " FILE")
+    if is_admin:
+        fix = f"create it first with `swarmpy {noun} create {name}{argument}`"
+    elif name.startswith(f"{stack}_"):
         fix = f"create it first with `swarmpy {noun} create --label {STACK_LABEL}={stack} {name}{argument}`"
     else:
         fix = f"an admin can create it with `swarmpy {noun} create {name}{argument}`, and grant `--allow {noun}={name}`"
-    raise not_found(f"{noun} {name} is declared as external but does not exist: {fix}")
+    return locate(declared, [Problem("external", f"{noun} {name} is declared as external but does not exist: {fix}")])
 
 
 async def _check_quota(
-    client: Client, stack: str, services: Sequence[StackService], existing: Sequence[Service], *, prune: bool
+    client: Client, quota: Quota, services: Sequence[StackService], existing: Sequence[Service], prune: bool
 ) -> list[StackDiagnostic]:
     """Return where the deploy would exceed the user's quota. The managers see only one step at a time."""
-    grants = (await client.users.whoami()).grants
-    if is_granted(grants, Role.ADMIN, stack) or (quota := quota_on(grants, stack)) == NO_QUOTA:
+    if quota == NO_QUOTA:
         return []
     by_name = {one.spec.name: one for one in services}
     violations = check_steps(quota, plan_deploy(services, existing, prune=prune), existing, await client.nodes.list())
@@ -106,10 +168,13 @@ async def _check_quota(
 
 
 async def _plan_data(
-    session: Session, client: Client, stack: str, data: Sequence[StackConfigOrSecret]
+    session: Session,
+    client: Client,
+    stack: str,
+    data: Sequence[StackConfigOrSecret],
+    known: Mapping[tuple[str, str], Any],
 ) -> tuple[Payloads, list[StackConfigOrSecret]]:
     """Return the versions that the secrets and configs would have, and those that would be created or changed."""
-    known = await list_data(client, data)
     own = {key: row for key, row in known.items() if row.spec.labels.get(STACK_LABEL) == stack}
     payloads = {(one.kind.noun, one.name): ConfigOrSecretVersion("", is_template=False) for one in data}
     present = [one for one in data if (one.kind.noun, one.name) in (known if one.spec is None else own)]
@@ -122,17 +187,20 @@ async def _check_services(
     client: Client,
     services: Mapping[str, StackService],
     existing: Sequence[Service],
-    checks: list[tuple[Declaration, SpecCheck]],
+    review: StackReview,
+    *,
+    prune: bool,
 ) -> list[StackService]:
-    """Append the check of every step that writes a service, and return the services as they would be stored."""
+    """Add the check of every step that writes a service, and return the services as they would be stored."""
     admitted = dict(services)
+    replaced = [one.name for one in existing if prune or one.name in services]
     for step in plan_deploy(list(services.values()), existing, prune=False):
         if step.spec is None or step.action is DeployAction.KEEP:
             continue
-        result = await client.services.check(step.spec)
-        assert result.service is not None, "the result of a service's check has its spec"
+        result = await _check(client, step.spec, replaced)
+        stored = result.service or step.spec
         if step.action is not DeployAction.FREE_PORTS:
-            admitted[step.name] = replace(services[step.name], spec=result.service)
-        if step.service is None or not are_equivalent(result.service, step.service.spec):
-            checks.append((replace(services[step.name], spec=step.spec), result))
+            admitted[step.name] = replace(services[step.name], spec=stored)
+        if step.service is None or not are_equivalent(stored, step.service.spec):
+            review.add(replace(services[step.name], spec=step.spec), result)
     return list(admitted.values())

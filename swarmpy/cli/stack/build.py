@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import codecs
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.image.swarm_upload import (
@@ -54,9 +54,19 @@ class StackBuild:
         self._by_service = {short: image for image in images for short in image.services}
 
     async def run(
-        self, deployed: Mapping[str, ServiceSpec], choice: str | None, *, upload: bool, quiet: bool
+        self,
+        chosen: Collection[str],
+        deployed: Mapping[str, ServiceSpec],
+        choice: str | None,
+        *,
+        upload: bool,
+        quiet: bool,
     ) -> dict[str, tuple[str, tuple[str, ...]]]:
-        """Return the reference of each image and the platforms of the nodes that can run it, by the image's name."""
+        """Return the reference of each image and the platforms of the nodes that can run it, by the image's name.
+
+        Args:
+            chosen: the services to deploy. An image that none of them runs is only a base, and is not uploaded.
+        """
         await check_may_upload(self._client, self._stack)
         nodes = await self._client.nodes.list()
         platforms = self._platforms(nodes)
@@ -75,7 +85,7 @@ class StackBuild:
             self._built_in[image.name] = format_seconds(self._board.elapsed_s - started_s)
             self._board.event(f"Built {image.name} in {self._built_in[image.name]}")
             self._show(image.name, "", is_done=True)
-        for image in self._images:
+        for image in (one for one in self._images if any(short in chosen for short in one.services)):
             current = [deployed[short].task.container.image for short in image.services if short in deployed]
             try:
                 reference = await self._ship(builder, image.name, built[image.name], current, upload=upload)

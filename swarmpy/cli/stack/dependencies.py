@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import precondition
@@ -43,6 +43,10 @@ class DependencyWaiter:
         self._before_wait = before_wait
         self._detach = detach
         self._passed_hooks: set[str] = set()
+
+    def awaited_by(self, names: Collection[str]) -> set[str]:
+        """Return the other services for which those with these names may have to wait."""
+        return {one for name in names for one in (*self._hooks[name], *self._conditions[name])}.difference(names)
 
     async def wait(self, name: str, submitted: Mapping[str, Service]) -> None:
         """Wait until service `name` may be submitted.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -14,11 +15,13 @@ from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.data import apply_data, list_data, list_stack_data, remove_data, unused_data, with_payloads
 from swarmpy.cli.stack.dependencies import DependencyWaiter
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
+from swarmpy.cli.stack.ordering import DeployOrder
 from swarmpy.cli.stack.preparation import drop_disallowed_settings, resolve_images
 from swarmpy.cli.stack.report import describe_sites, repeat_unset_variables, summarize
+from swarmpy.cli.stack.review import review_request
 from swarmpy.cli.stack.state import fetch_stack_state, list_stack_services
 from swarmpy.cli.stack.steps import StepRunner
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.stack.failure_report import failure_report
 from swarmpy.stack.plan import DeployStep, plan_deploy
 
@@ -59,6 +62,7 @@ class _StackDeploy:
     def __init__(self, board: StatusBoard, client: Client, request: DeployRequest, sent: list[DeployStep]) -> None:
         self._board, self._session, self._client, self._request = board, board.session, client, request
         self._resolver = request.resolver_factory(client)
+        self._order = DeployOrder(client)
         self._sent = sent
         self._steps: list[DeployStep] = []
         self._rotated: list[str] = []  # the secrets and configs that got new data
@@ -66,11 +70,14 @@ class _StackDeploy:
         self._runner = StepRunner(board, client, self._resolver, self._rollouts, sent)
 
     async def run(self) -> None:
+        await self._order.take_ticket()
         await self._check()
         built = await self._build()
         self._board.activity = "submitting the changes"
+        await self._order.begin(self._request)
         try:
-            await self._apply(built)
+            async with self._order.writing():
+                await self._apply(built)
             summary = "" if self._request.detach else await self._wait()
         except SwarmError as error:
             raise await self._with_report(error) from error
@@ -83,6 +90,9 @@ class _StackDeploy:
 
     async def _check(self) -> None:
         self._request = await check_stack(self._session, self._client, self._request, self._resolver)
+        existing = await list_stack_services(self._client, self._request.name)
+        review = await review_request(self._session, self._client, self._request, existing, self._resolver)
+        review.raise_if_any(self._request.name)
 
     async def _build(self) -> ConvertedStack:
         """Return the stack with an image for each service, after building and uploading those that need it."""
@@ -97,15 +107,19 @@ class _StackDeploy:
         )
         known = await list_data(client, request.data)
         joined = await create_networks(session, client, await drop_disallowed_settings(session, client, admitted))
-        payloads = await apply_data(session, client, request.data, known, [one.spec.name for one in joined])
+        own = {one.spec.name for one in (*joined, *(existing if request.whole else ()))}
+        payloads = await apply_data(session, client, request.data, known, sorted(own))
         self._rotated = [
             " ".join(key) for key, row in known.items() if key in payloads and payloads[key].payload != row.payload
         ]
         services = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
         self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)
         waiter = DependencyWaiter(
-            self._board, self._rollouts, services, self._runner.flush_warnings, detach=request.detach
+            self._board, self._rollouts, request.whole or services, self._runner.flush_warnings, detach=request.detach
         )
+        awaited = waiter.awaited_by({one.spec.name for one in services})
+        for service in (one for one in existing if one.name in awaited):
+            self._runner.add_dependency(service)
         await self._runner.run(services, self._steps, waiter)
         if request.prune:
             await self._remove_unused()
@@ -119,6 +133,8 @@ class _StackDeploy:
     async def _wait(self) -> str:
         """Wait for the services, and return the summary; empty if an update waits for the user."""
         results = await self._rollouts.wait()
+        if (later := await self._order.find_later()) is not None and later.has_won:
+            raise later.error
         await print_warnings(self._session, self._client, self._runner.changed)
         for progress in results:
             print_next_step(self._session, progress)
@@ -129,8 +145,18 @@ class _StackDeploy:
     async def _with_report(self, error: SwarmError) -> SwarmError:
         """Return the error with a report on what the deploy has changed, and how to undo it."""
         name = self._request.name
-        undone = () if error.retryable else await _rolled_back(self._client, name, self._runner.changed)
-        report = failure_report(name, self._steps, self._sent, data=self._rotated, rolled_back=undone)
+        later, undone = None, list[str]()
+        if not error.retryable:
+            with contextlib.suppress(SwarmError):  # the deploy's own error is the one to report
+                later = await self._order.find_later()
+                undone = await _rolled_back(self._client, name, self._runner.changed)
+        if later is not None and later.has_won:
+            return later.error
+        report = failure_report(
+            name, self._steps, self._sent, data=self._rotated, rolled_back=undone, is_latest=later is None
+        )
+        if later is not None and error.code is not Code.OUT_OF_SEQUENCE:
+            report += f"\nSince then, {later.deploy.summary}, so a rollback would undo that deploy."
         failed = self._rollouts.failed
         sites = await describe_sites(self._session, self._client, name, failed) if failed else []
         return SwarmError(
@@ -139,11 +165,8 @@ class _StackDeploy:
 
 
 async def _rolled_back(client: Client, name: str, changed: Sequence[Service]) -> list[str]:
-    """Return the names of the changed services that have since been rolled back; none if that cannot be read."""
+    """Return the names of the changed services that have since been rolled back."""
     versions = {service.id: service.spec_version for service in changed}
-    try:
-        services = await list_stack_services(client, name) if changed else []
-    except SwarmError:  # the deploy's own error is the one to report
-        return []
+    services = await list_stack_services(client, name) if changed else []
     newer = (one for one in services if one.spec_version > versions.get(one.id, one.spec_version))
     return [one.name for one in newer if one.origin is not None and one.origin.restored_from]

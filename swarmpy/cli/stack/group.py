@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -17,19 +16,16 @@ from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
-from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
+from swarmpy.cli.service.images import ResolveImagePolicy
 from swarmpy.cli.service.logs import stack_logs
 from swarmpy.cli.session import Session
+from swarmpy.cli.stack.history import stack_history
 from swarmpy.errors import not_found
-from swarmpy.files import is_missing
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import enum_name
-from swarmpy.parsing.choices import parse_choice
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ListedService
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.files.load import LoadedStack
 
 _compose_file_option: Final = click.option(
     "-c",
@@ -37,11 +33,14 @@ _compose_file_option: Final = click.option(
     "files",
     multiple=True,
     metavar="FILE",
-    help="Path to a Compose file, or `-` for standard input.",
+    help="Path to a Compose file, or `-` for standard input (default: compose.yaml or docker-compose.yml).",
 )
 _profile_option: Final = click.option(
     "--profile", "profiles", multiple=True, metavar="NAME", help="Enable the services of a profile; `*` enables all."
 )
+_no_cache_option: Final = click.option("--no-cache", is_flag=True, help="With --build, do not use the builder's cache.")
+_pull_option: Final = click.option("--pull", is_flag=True, help="With --build, pull newer versions of the base images.")
+_chosen_argument: Final = click.argument("chosen", metavar="[SERVICE...]", nargs=-1)
 _orchestrator_option: Final = unsupported_flags("orchestrator=swarm")  # legacy Docker flag, accepted for old scripts
 _strict_option: Final = click.option("--strict", is_flag=True, help="Treat warnings as errors.")
 _resolve_image_option: Final = click.option(
@@ -53,8 +52,9 @@ _resolve_image_option: Final = click.option(
 
 EPILOG: Final = """\b
 Examples:
-  swarmpy stack deploy -c compose.yaml shop  run again after each change to the file
-  swarmpy stack plan -c compose.yaml shop    preview the changes
+  swarmpy stack deploy --build shop      deploy compose.yaml; run again after each change
+  swarmpy stack deploy --build shop web  deploy only one service
+  swarmpy stack plan -c prod.yaml shop   preview the changes
   swarmpy stack services shop
   swarmpy stack rm shop
 """
@@ -65,6 +65,7 @@ def stack() -> None:
     """Manage stacks defined in Compose files."""
 
 
+stack.add_command(stack_history)
 stack.add_command(stack_logs)
 
 
@@ -74,6 +75,8 @@ stack.add_command(stack_logs)
 @_profile_option
 @click.option("--build", is_flag=True, help="Build the services' images on this machine, and upload them to the swarm.")
 @builder_option
+@_no_cache_option
+@_pull_option
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge.")
 @click.option("--prune", is_flag=True, help="Remove services that are no longer in the Compose files.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
@@ -86,43 +89,23 @@ stack.add_command(stack_logs)
     help="Send your registry credentials from `swarmpy login` to the nodes.",
 )
 @click.argument("name", metavar="STACK")
+@_chosen_argument
 @click.pass_obj
-def deploy(
-    session: Session,
-    files: Sequence[str],
-    profiles: Sequence[str],
-    build: bool,
-    builder: str | None,
-    detach: bool,
-    prune: bool,
-    quiet: bool,
-    resolve_image: str,
-    strict: bool,
-    with_auth: bool,
-    name: str,
-) -> None:
-    """Deploy a new stack or update an existing one."""
+def deploy(session: Session, /, **flags: Any) -> None:
+    """Deploy a new stack or update an existing one.
+
+    If you name services, only those are built and changed.
+    """
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.stack.deploy import deploy_stack
-    from swarmpy.cli.stack.images import StackImages
-    from swarmpy.cli.stack.request import DeployRequest
-    from swarmpy.stack.configs_secrets import load_data
+    from swarmpy.cli.stack.request import DeployOptions, read_request
 
-    board = StatusBoard(session, quiet=quiet, activity="checking the stack", live=not detach, prefix=f"{name}_")
-    session = click.get_current_context().with_resource(board).session
-    loaded = _load(session, files, profiles)
-    desired = _convert(session, loaded, name, strict=strict, build=build)
-    images = StackImages(board, name, loaded.directory, build=build, builder=builder, upload=True, quiet=quiet)
-    policy = parse_choice(resolve_image, ResolveImagePolicy)
-
-    def resolver_factory(client: Client) -> ServiceImageResolver:
-        return ServiceImageResolver(session, client, policy, with_auth=with_auth)
-
-    data = load_data(desired.data)
-    unset = tuple(dict.fromkeys(one.variable for one in loaded.found if one.variable))
-    deploy_stack(
-        board, DeployRequest(name, desired, data, images, resolver_factory, prune, strict, detach, quiet, unset)
+    options = DeployOptions(**flags)
+    board = StatusBoard(
+        session, quiet=options.quiet, activity="checking the stack", live=not options.detach, prefix=f"{options.name}_"
     )
+    click.get_current_context().with_resource(board)
+    deploy_stack(board, read_request(board, options, upload=True))
 
 
 @stack.command()
@@ -130,47 +113,26 @@ def deploy(
 @_profile_option
 @click.option("--build", is_flag=True, help="Build the services' images to see which changed. Nothing is uploaded.")
 @builder_option
+@_no_cache_option
+@_pull_option
 @click.option("--prune", is_flag=True, help="Include what `deploy --prune` would remove.")
 @_resolve_image_option
 @click.option("--show-values", is_flag=True, help="Show environment values and commands, which may hold passwords.")
 @_strict_option
 @click.argument("name", metavar="STACK")
+@_chosen_argument
 @click.pass_obj
-def plan(
-    session: Session,
-    files: Sequence[str],
-    profiles: Sequence[str],
-    build: bool,
-    builder: str | None,
-    prune: bool,
-    resolve_image: str,
-    show_values: bool,
-    strict: bool,
-    name: str,
-) -> int:
+def plan(session: Session, /, show_values: bool, **flags: Any) -> int:
     """Show what a deploy would create, change and remove, without applying it.
 
     Exits with 0 if there are no changes, and with 2 if there are.
     """
     from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.stack.images import StackImages
     from swarmpy.cli.stack.plan import show_plan
-    from swarmpy.cli.stack.request import DeployRequest
-    from swarmpy.stack.configs_secrets import load_data
+    from swarmpy.cli.stack.request import DeployOptions, read_request
 
-    loaded = _load(session, files, profiles)
-    desired = _convert(session, loaded, name, strict=strict, build=build)
     board = StatusBoard(session, quiet=False, live=False)  # not entered, so that a plan has no lines about its pace
-    images = StackImages(board, name, loaded.directory, build=build, builder=builder, upload=False, quiet=False)
-    policy = parse_choice(resolve_image, ResolveImagePolicy)
-
-    def resolver_factory(client: Client) -> ServiceImageResolver:
-        return ServiceImageResolver(session, client, policy, with_auth=False)
-
-    data = load_data(desired.data)
-    return 2 * show_plan(
-        session, DeployRequest(name, desired, data, images, resolver_factory, prune, strict), show_values=show_values
-    )
+    return 2 * show_plan(session, read_request(board, DeployOptions(**flags), upload=False), show_values=show_values)
 
 
 @stack.command()
@@ -183,18 +145,19 @@ def config(
     session: Session, files: Sequence[str], profiles: Sequence[str], skip_interpolation: bool, strict: bool
 ) -> None:
     """Validate and merge the Compose files, and print the result as an equivalent Compose file."""
+    from swarmpy.cli.stack.project import convert_project, load_project
     from swarmpy.stack.config import resolved_config
     from swarmpy.stack.diagnostics import StackDiagnostics
     from swarmpy.stack.files.tree import dump_yaml
     from swarmpy.stack.schema import check_schema
     from swarmpy.stack.traefik import route_suggestions
 
-    loaded = _load(session, files, profiles, skip_interpolation=skip_interpolation)
+    loaded, _ = load_project(session, files, profiles, skip_interpolation=skip_interpolation)
     if skip_interpolation:
         StackDiagnostics((*loaded.found, *check_schema(loaded.document))).raise_if_any()
         session.out.write(dump_yaml(loaded.document, session.out.encoding))
         return
-    services = _convert(session, loaded, "stack", strict=strict).services
+    services = convert_project(session, loaded, "stack", strict=strict).services
     for suggestion in route_suggestions(services):
         session.warn(f"Hint: {suggestion}")
     session.out.write(dump_yaml(resolved_config(loaded.document, services), session.out.encoding))
@@ -305,45 +268,4 @@ async def _require_services(client: Client, name: str) -> list[ListedService]:
     found = await client.services.list(ServiceFilter(labels={STACK_LABEL: name}))
     if not found:
         raise not_found(f"nothing found in stack: {name}")
-    return found
-
-
-def _load(
-    session: Session, files: Sequence[str], profiles: Sequence[str], *, skip_interpolation: bool = False
-) -> LoadedStack:
-    from swarmpy.stack.files.load import load
-
-    if not files:
-        raise usage_error("specify at least one Compose file with -c")
-    return load(
-        _split_file_list(files),
-        session.environ,
-        stdin=session.stdin,
-        skip_interpolation=skip_interpolation,
-        profiles=profiles,
-    )
-
-
-def _split_file_list(files: Sequence[str]) -> list[str]:
-    """Split comma-separated `-c a.yaml,b.yaml` values, unless a file with that exact name exists."""
-    return [name for text in files for name in (text.split(",") if is_missing(Path(text)) else [text])]
-
-
-def _convert(session: Session, loaded: LoadedStack, name: str, *, strict: bool, build: bool = False) -> ConvertedStack:
-    """Convert loaded Compose files to specs, and print the conversion warnings."""
-    from swarmpy.stack.convert import convert
-
-    found = convert(
-        loaded.document,
-        name,
-        directory=loaded.directory,
-        environ=loaded.variables,
-        found=loaded.found,
-        strict=strict,
-        compose_volumes=loaded.compose_volumes,
-        shell=session.environ,
-        build=build,
-    )
-    for warning in found.remarks:
-        session.warn(f"Warning: {warning}")
     return found

@@ -10,7 +10,7 @@ from swarmpy.cli.rollout.urls import find_urls
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.client import TaskFilter
 from swarmpy.errors import SwarmError
-from swarmpy.shipping.git import read_subject
+from swarmpy.shipping.git import SUBJECT, read_commit_field
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ async def summarize(
     sources = {one.origin.source for one in changed if one.origin is not None and one.origin.source is not None}
     if len(sources) == 1:
         (source,) = sources
-        subject = await read_subject(request.images.directory, source.commit, board.session.environ)
+        subject = await read_commit_field(request.images.directory, source.commit, board.session.environ, SUBJECT)
         what = f'{source.short} "{subject}"' if subject else source.short
     urls = await find_urls(board.session, client, services)
     shown = [*urls[:_MAX_URLS], f"and {len(urls) - _MAX_URLS} more"] if len(urls) > _MAX_URLS else urls

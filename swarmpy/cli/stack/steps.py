@@ -60,6 +60,11 @@ class StepRunner:
     def changed(self) -> list[Service]:
         return [self._submitted[step.name] for step in self._sent if step.action in _CHANGING_ACTIONS]
 
+    def add_dependency(self, service: Service) -> None:
+        """Add a service that the deploy leaves alone, but may have to wait for."""
+        self._submitted[service.name] = service
+        self._rollouts.add(service, is_changed=False)
+
     async def run(
         self, services: Sequence[StackService], steps: Iterable[DeployStep], waiter: DependencyWaiter
     ) -> None:

@@ -64,7 +64,7 @@ def load(
         SwarmError: INVALID_ARGUMENT, with file and line if known.
     """
     cwd = working_directory(environ)
-    directory = cwd if files[0].startswith(_PIPES) or files[0] == "-" else (cwd / files[0]).parent
+    directory = project_directory(files[0], environ)
     missing = _UnsetVariableWarnings()
     reader = _StackLoader(cwd, missing, stdin, skip_interpolation=skip_interpolation)
     variables = reader.load_variables(directory, environ)
@@ -73,6 +73,12 @@ def load(
     document, errors = apply_profiles(merged.document, active_profiles(profiles, variables))
     found = (*missing.found.values(), *reader.found, *merged.remarks, *errors)
     return LoadedStack(document, directory, variables, found, merged.compose_volumes)
+
+
+def project_directory(first_file: str, environ: Mapping[str, str]) -> Path:
+    """Return the directory at which a stack's relative paths start."""
+    cwd = working_directory(environ)
+    return cwd if first_file.startswith(_PIPES) or first_file == "-" else (cwd / first_file).parent
 
 
 def working_directory(environ: Mapping[str, str]) -> Path:

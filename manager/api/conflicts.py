@@ -1,0 +1,86 @@
+"""The conflicts of a spec with the rest of the swarm, for which a write of it would be refused. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from typing import Any
+
+from swarmpy.errors import Problem, SwarmError
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.stacks import stack_of
+from swarmpy.manager.api.data_versions import has_same_data
+from swarmpy.manager.api.networks import check_overlap
+from swarmpy.manager.api.release_checks import check_canary_endpoints
+from swarmpy.manager.api.routes import edge_port_conflicts, route_conflicts
+from swarmpy.manager.api.service_checks import port_conflicts
+from swarmpy.manager.images.limits import check_image_exists
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.model.access import Role
+from swarmpy.model.required_levels import required_levels
+from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import enum_name
+
+
+def find_conflicts(view: StoreView, table: Table[Any], spec: Any, replaced: Collection[str]) -> Iterator[Problem]:
+    """Yield why a stack's deploy could not store a spec. `view` must be unfiltered.
+
+    Args:
+        replaced: the names of the stack's services that the deploy updates or removes, whose ports and routes are free.
+    """
+    stack = spec.labels.get(STACK_LABEL, "")
+    for feature, needed in dict.fromkeys(required_levels(spec)):
+        yield from _raised("", require_feature_level, get_cluster(view), feature, needed)
+    row = next(iter(view.find(table, "name", spec.name)), None)
+    if row is not None and stack_of(row) != stack and not _may_take_over(view, table, row, spec):
+        yield Problem("name", _taken_name(table, row))
+    elif table is NETWORKS and row is None and spec.subnet:
+        yield from _raised("subnet", check_overlap, view, spec)
+    elif table is SERVICES:
+        freed = {one.id for one in view.find(SERVICES, "stack", stack) if one.stack == stack and one.name in replaced}
+        yield from _service_conflicts(view, spec, row, freed)
+
+
+def _may_take_over(view: StoreView, table: Table[Any], row: Any, spec: Any) -> bool:
+    """Return whether a stack may adopt a secret or config: no other stack has it, or its data stays the same."""
+    if table not in (SECRETS, CONFIGS) or not current_caller().may(Role.DEPLOYER, stack_of(row)):
+        return False
+    return not stack_of(row) or has_same_data(view, row, spec)
+
+
+def _taken_name(table: Table[Any], row: Any) -> str:
+    stack, what = stack_of(row), f"{table.noun} {row.name}"
+    if not current_caller().may(Role.VIEWER, stack):
+        return f"{what} exists outside this stack: choose another name"
+    owner = f"belongs to stack {stack}" if stack else "exists outside any stack"
+    fix = f"run `swarmpy service rm {row.name}`" if table is SERVICES else "use it with `external: true`"
+    return f"{what} {owner}: choose another name, or {fix}"
+
+
+def _service_conflicts(
+    view: StoreView, spec: ServiceSpec, before: Service | None, freed: set[str]
+) -> Iterator[Problem]:
+    others = [one for one in view.all(SERVICES) if one.id not in freed and one is not before]
+    stored = None if before is None else before.spec
+    yield from port_conflicts(view, spec, others)
+    yield from edge_port_conflicts(view, spec, stored, others)
+    yield from route_conflicts(spec, stored, others)
+    if stored is None or stored.task.container.image != spec.task.container.image:
+        yield from _raised("task.container.image", check_image_exists, view, spec.task.container.image)
+    if before is None:
+        return
+    yield from _raised("release", check_canary_endpoints, before, spec)
+    if (kind := before.spec.mode.kind) is not spec.mode.kind:
+        fix = f"keep it, or run `swarmpy service rm {spec.name}` first"
+        yield Problem(
+            "mode.kind", f"the mode of service {spec.name} is {enum_name(kind)}, and cannot be changed: {fix}"
+        )
+
+
+def _raised(path: str, check: Callable[..., None], *arguments: Any) -> Iterator[Problem]:
+    """Yield the error of a check as a problem of the field `path`."""
+    try:
+        check(*arguments)
+    except SwarmError as error:
+        yield Problem(path, error.message)

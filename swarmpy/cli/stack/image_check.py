@@ -1,0 +1,92 @@
+"""The check that the images of a stack exist, in their registries or on a node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.errors import Code, Problem, SwarmError
+from swarmpy.model.access import Role, is_granted
+from swarmpy.model.node import Capability
+from swarmpy.parsing.images import without_digest
+from swarmpy.stack.refusals import locate
+
+if TYPE_CHECKING:
+    from swarmpy.cli.service.images import ServiceImageResolver
+    from swarmpy.client import Client
+    from swarmpy.model.service import Service
+    from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.diagnostics import StackDiagnostic
+
+NODE_TIMEOUT_S: Final = 2.0
+MAX_ASKED_NODES: Final = 50
+MAX_LOOKUPS: Final = 8
+"""The number of registry lookups that run at a time."""
+_DENIED: Final = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
+
+
+async def find_missing_images(
+    client: Client, desired: ConvertedStack, existing: Sequence[Service], resolver: ServiceImageResolver
+) -> list[StackDiagnostic]:
+    """Look up the images, and return an error for each new one that no node could get.
+
+    A lookup that fails for another reason is only a warning, later: the nodes may reach a registry that we cannot.
+    """
+    deployed = {one.name: one.spec for one in existing}
+    in_use = {without_digest(spec.task.container.image) for spec in deployed.values()}
+    buildable = {short for image in desired.images for short in image.services}
+    users: dict[str, list[int]] = {}
+    for number, service in enumerate(desired.services):
+        users.setdefault(service.spec.task.container.image, []).append(number)
+    limit, found = asyncio.Semaphore(MAX_LOOKUPS), list["StackDiagnostic"]()
+
+    async def check(image: str) -> None:
+        services = [desired.services[number] for number in users[image]]
+        async with limit:
+            error = await resolver.look_up(services[0].spec, deployed.get(services[0].spec.name))
+        has_build = any(one.short in buildable for one in services)
+        if error is None or image in in_use or not await _is_missing(client, image, error, has_build=has_build):
+            return
+        fix = "add --build to build it" if has_build else "if the nodes can get it, add `--resolve-image never`"
+        problem = Problem("task.container.image", error.message)
+        if error.code is not Code.INVALID_ARGUMENT:
+            problem = Problem(problem.path, f"image {image} was not found ({error.message}); {fix}")
+        found.extend(one for service in services for one in locate(service, [problem]))
+
+    await asyncio.gather(*map(check, users))
+    return found
+
+
+async def _is_missing(client: Client, image: str, error: SwarmError, *, has_build: bool) -> bool:
+    """Return whether a failed lookup means that the tasks cannot start.
+
+    Docker Hub denies access to a repository that does not exist. That counts for a name without an owner, which cannot
+    be private, and for an image that the file builds.
+    """
+    if error.code is Code.NOT_FOUND or (error.code in _DENIED and has_build):
+        return not await _may_be_on_a_node(client, image, if_forbidden=False)
+    if error.code in _DENIED and "/" not in image:
+        return not await _may_be_on_a_node(client, image, if_forbidden=True)
+    return error.code is Code.INVALID_ARGUMENT
+
+
+async def _may_be_on_a_node(client: Client, image: str, *, if_forbidden: bool) -> bool:
+    """Return False if every node says that it lacks an image, and `if_forbidden` for a user who may not ask them."""
+    if not client.has_node and not is_granted((await client.users.whoami()).grants, Role.ADMIN, ""):
+        return if_forbidden
+    nodes = [one for one in await client.nodes.list() if Capability.CONTAINER in one.description.capabilities]
+
+    async def may_have(node_id: str) -> bool:
+        try:
+            async with asyncio.timeout(NODE_TIMEOUT_S):
+                await client.on_node(node_id).images.get(image)
+        except SwarmError as error:
+            return error.code is not Code.NOT_FOUND
+        except TimeoutError:
+            return True
+        return True
+
+    if not 0 < len(nodes) <= MAX_ASKED_NODES:
+        return True
+    return any(await asyncio.gather(*(may_have(node.id) for node in nodes)))

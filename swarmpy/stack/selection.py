@@ -1,0 +1,82 @@
+"""The part of a stack that a deploy of chosen services concerns."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+
+from swarmpy.errors import invalid
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.stack.builds import with_base_images
+from swarmpy.stack.convert import ConvertedStack
+from swarmpy.stack.diagnostics import StackDiagnostic, did_you_mean
+from swarmpy.stack.key_paths import node_at
+from swarmpy.stack.networks import used_networks
+from swarmpy.stack.order import StackService, all_dependencies
+from swarmpy.stack.warning_format import join_words
+
+
+def select_services(stack: ConvertedStack, chosen: Collection[str]) -> ConvertedStack:
+    """Return the chosen services with the networks, secrets, configs and images that they use.
+
+    Args:
+        chosen: names as in the file, or with the stack's prefix. None at all selects the whole stack.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT for an unknown name.
+    """
+    known = {one.spec.name: one.short for one in stack.services} | {one.short: one.short for one in stack.services}
+    for name in chosen:
+        if name not in known:
+            hint = did_you_mean(name, known.values()) or ": check its name, and add --profile if it has a profile"
+            raise invalid(f"the Compose file has no enabled service {name}{hint}")
+    shorts = {known[name] for name in chosen}
+    if len(shorts) in (0, len(stack.services)):
+        return stack
+    # A chosen service also comes after those that it depends on through a service that is left out.
+    ancestors = all_dependencies(stack.services)
+    services = [
+        replace(one, after=tuple(short for short in ancestors[one.short] if short in shorts))
+        for one in stack.services
+        if one.short in shorts
+    ]
+    used = used_data([one.spec for one in services])
+    return replace(
+        stack,
+        services=services,
+        networks=used_networks(stack.networks, (one.spec.task.networks for one in services)),
+        data=tuple(one for one in stack.data if (one.kind.key, one.name) in used),
+        images=with_base_images(stack.images, [one for one in stack.images if shorts.intersection(one.services)]),
+    )
+
+
+def used_data(specs: Collection[ServiceSpec]) -> set[tuple[str, str]]:
+    """Return the secrets and configs that services use, as pairs such as `("secrets", "shop_key")`."""
+    containers = [spec.task.container for spec in specs]
+    used = {("secrets", one.source) for container in containers for one in container.secrets}
+    used |= {("secrets", name) for spec in specs for route in spec.routes for name in route.secret_names}
+    return used | {("configs", one.source) for container in containers for one in container.configs}
+
+
+def check_dependencies(
+    chosen: Sequence[StackService], whole: Sequence[StackService], deployed: Collection[str]
+) -> Iterator[StackDiagnostic]:
+    """Yield an error for each dependency that is neither chosen nor deployed, and a warning for a job that is left out.
+
+    Args:
+        whole: all services of the files.
+        deployed: the names of the stack's present services.
+    """
+    by_short, ancestors = {one.short: one for one in whole}, all_dependencies(whole)
+    shorts = {one.short for one in chosen}
+    for service in chosen:
+        assert service.node is not None, "everything in a converted stack has its node"
+        place, path = node_at(service.node, "depends_on").place, f"services.{service.short}.depends_on"
+        left_out = [short for short in ancestors[service.short] if short not in shorts]
+        if absent := [short for short in left_out if by_short[short].spec.name not in deployed]:
+            verb = "is" if len(absent) == 1 else "are"
+            message = f": {join_words(absent)} {verb} not deployed: add `{' '.join(absent)}` to the command"
+            yield StackDiagnostic(place, path, message)
+        elif jobs := [short for short in service.after_completed if short in left_out]:
+            message = f"does not run {join_words(jobs)} again: to do so, add `{' '.join(jobs)}` to the command"
+            yield StackDiagnostic(place, path, message, is_remark=True)
