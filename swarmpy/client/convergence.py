@@ -49,11 +49,14 @@ class Convergence:
         service: as returned by the mutation. Its update status at that time predates the mutation.
         rollback: whether the mutation is itself a rollback, which then does not count as a failure.
         now: the Unix time, to recognize a crash loop that began before this wait.
+        min_uptime_s: how long the tasks must stay up even if the managers have completed the update.
     """
 
-    def __init__(self, service: Service, *, rollback: bool = False, now: float = math.inf) -> None:
+    def __init__(
+        self, service: Service, *, rollback: bool = False, now: float = math.inf, min_uptime_s: float = 0.0
+    ) -> None:
         self._service = service
-        self._exits = EarlyExits(now)
+        self._exits, self._min_uptime_s = EarlyExits(now), min_uptime_s
         self._previous_status: UpdateStatus = service.update_status
         # A rollback already in progress was not caused by this mutation.
         self._rollback = rollback or service.update_status.state in _ROLLED_BACK
@@ -140,8 +143,9 @@ class Convergence:
 
     @property
     def min_uptime_s(self) -> float:
-        """How long the tasks must stay up to show that they are not in a crash loop; 0 if none has crashed."""
-        return self._exits.min_uptime_s if self._service.spec_version == self._spec_version else 0.0
+        """How long the tasks must stay up to show that they are not in a crash loop; usually 0."""
+        is_latest = self._service.spec_version == self._spec_version
+        return max(self._min_uptime_s, self._exits.min_uptime_s) if is_latest else 0.0
 
     def record_exits(self, tasks: Iterable[Task]) -> bool:
         """Record the exits in a later list of tasks, which may include other services', and return if there are any."""
@@ -354,7 +358,7 @@ def goes_by_nodes(service: Service) -> bool:
     return service.spec.mode.kind.is_global
 
 
-def needs_nodes(service: Service, tasks: Iterable[Task]) -> bool:
+def needs_nodes(service: Service, tasks: Iterable[Task] = ()) -> bool:
     """Return whether the service's progress depends on nodes: it is global, tied to its nodes, or scaling down."""
     task = service.spec.task
     is_shrinking = len({one.slot for one in tasks if one.occupies_node}) > service.desired_replicas

@@ -55,7 +55,9 @@ class RolloutWatcher:
     ) -> None:
         self._board, self._client = board, client
         self.name, self.is_changed = service.name, is_changed
-        self.state = Convergence(service, rollback=rollback, now=board.session.now())
+        # The managers complete a new service's release right after its hook, without monitoring the tasks.
+        min_uptime_s = monitor_s if service.created_at == service.updated_at else 0.0
+        self.state = Convergence(service, rollback=rollback, now=board.session.now(), min_uptime_s=min_uptime_s)
         self._monitor_s, self._show = monitor_s, show
         self._verb = _choose_verb(service, rollback=rollback)
         self._unreported_hook = service.spec_version if service.hook_state is not HookState.SUCCEEDED else 0
@@ -95,10 +97,11 @@ class RolloutWatcher:
 
     async def _wait_for_a_listener(self) -> None:
         """Give a program that listens nowhere more time than its node did, because it may only be slow to start."""
-        if self._baseline.was_unserved or self._listens_elsewhere:
+        if self._baseline.was_unserved or self._listens_elsewhere or not unserved_ports_problem(self.state.rollout()):
             return
-        loop = asyncio.get_running_loop()
-        ends_at_s = loop.time() + (self.state.service.spec.release.deadline_s or LISTENER_TIMEOUT_S)
+        loop, limit_s = asyncio.get_running_loop(), self.state.service.spec.release.deadline_s or LISTENER_TIMEOUT_S
+        ends_at_s = loop.time() + limit_s
+        self._board.note(f"{self.name}: nothing listens on its ports; waiting up to {format_seconds(limit_s)} more")
         while unserved_ports_problem(self.state.rollout()) and loop.time() < ends_at_s:
             await asyncio.sleep(_LISTENER_POLL_INTERVAL_S)
             await follow(self._client, self.state, monitor_s=0.0, show=lambda progress: None)

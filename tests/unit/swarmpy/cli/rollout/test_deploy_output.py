@@ -84,6 +84,14 @@ def test_a_good_deploy_has_a_line_per_event_and_ends_with_the_url(deploy, cluste
     assert done.out.splitlines()[2:] == ["s_web: converged", "Deployed s in 0.0 s: http://127.0.0.1:8080"]
 
 
+def test_a_new_service_is_monitored_even_if_the_managers_have_completed_its_release(deploy, cluster, monkeypatch):
+    periods = []
+    monkeypatch.setattr(
+        watcher.RolloutWatcher, "_finish", lambda self, rollout: periods.append(rollout.progress.verified)
+    )
+    assert (deploy(1).status, periods) == (0, [False, False])
+
+
 def test_a_quiet_deploy_prints_only_dockers_lines(deploy):
     assert {line.split()[0] for line in deploy(1, flags="-q").out.splitlines()} == {"Creating"}
 
