@@ -11,17 +11,23 @@ import pytest
 
 from scripts.cluster import Cluster, Namespaces, Node, until
 from scripts.keep_state import LOCAL, NODE, ROWS, local_objects, read_unlock_key
+from scripts.sample_state import BACKED_UP
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.hook import is_hook_job
 from tests.support.managers import wait_for_tasks
-from tests.support.release_states import STATES, missing_fields, unpack_at_original_path
+from tests.support.release_states import STATES, level_of, missing_fields, unpack_at_original_path
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
+NEEDS_OF_LEVEL_8 = pytest.mark.needs("mesh", "haproxy", "restic")
+ARCHIVES = [
+    pytest.param(path, id=f"level-{level_of(path)}", marks=NEEDS_OF_LEVEL_8 if level_of(path) >= 8 else ())
+    for path in STATES
+]
 
 
-@pytest.mark.parametrize("archive", STATES, ids=lambda path: path.name.partition(".")[0])
+@pytest.mark.parametrize("archive", ARCHIVES)
 async def test_node_resumes_from_state_of_an_earlier_release(archive: Path) -> None:
     with unpack_at_original_path(archive) as root:
         cluster = Cluster(network=Namespaces(), root=root, environ={**os.environ, "SWARMPY_CONTAINERD": ""})
@@ -40,6 +46,8 @@ async def test_node_resumes_from_state_of_an_earlier_release(archive: Path) -> N
                 await _has_its_data(cluster, node, json.loads((root / LOCAL).read_text()))
             else:
                 await _keeps_hostnames_of_level_5(node)
+            if level_of(archive) >= 8:
+                await _has_what_level_8_added(cluster, node, stored)
         finally:
             await cluster.close()
             try:
@@ -73,6 +81,17 @@ async def _goes_on(cluster: Cluster, node: Node, services: set[str]) -> None:
 async def _has_its_data(cluster: Cluster, node: Node, stored) -> None:
     await wait_for_tasks(cluster, "files", 1)
     assert missing_fields(stored, await local_objects(node)) == []
+
+
+async def _has_what_level_8_added(cluster: Cluster, node: Node, stored) -> None:
+    (before,) = (row for row in stored["nodes"].values() if row["description"]["hostname"] == node.name)
+    row = await node.client.nodes.get(node.name)
+    assert (row.data_addr, row.description.mesh.public_key) == (before["data_addr"], before["mesh"]["public_key"])
+    await wait_for_tasks(cluster, "shop_web", 1)  # from a swarm image
+    assert "last words" in (await node.cli("service", "logs", "talker")).out  # a removed service
+    await node.cli("volume", "restore", "--as", "again", "--node", node.name, "ledger")
+    restored = Path((await node.client.volumes.get("again")).mountpoint, "saved")
+    assert await asyncio.to_thread(restored.read_text) == BACKED_UP
 
 
 async def _keeps_hostnames_of_level_5(node: Node) -> None:

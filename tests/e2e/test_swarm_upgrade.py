@@ -33,6 +33,7 @@ from tests.support.swarm import process_spec, query_whoami, whoami_spec
 pytestmark = pytest.mark.e2e
 
 PORT = 8080
+LAST_VERSION = "0.4.0"
 NEW = "99.0.0"
 NEXT_LEVEL = "from swarmpy.model import features\nfeatures.LEVEL += 1"
 DEADLINE_S = 200.0
@@ -214,6 +215,24 @@ async def has_state(cluster: InstalledCluster, node: Node, state: NodeState) -> 
 
 @pytest.mark.needs("git-history")
 @pytest.mark.parametrize("level", [LAST_LEVEL])
+async def test_last_release_is_upgraded_and_can_be_returned_to(release: Path, old: Path, tmp_path: Path) -> None:  # noqa: F811  # the imported fixture
+    last = make_release(tmp_path / "last", LAST_VERSION, sources=release)
+    async with installed_cluster(last, last, spec=SLOW_HEARTBEAT_SPEC) as cluster:
+        assert await level(cluster) == LAST_LEVEL
+        tasks = await start_web(cluster)
+        with HttpLoad("new", [f"{node.address}:{PORT}" for node in cluster.nodes]) as load:
+            assert "2 upgraded" in await upgrade(cluster.manager, old)
+            assert (await versions(cluster), await level(cluster)) == ([__version__] * 2, LAST_LEVEL)
+            await cluster.manager.cli("service", "create", "-d", "--name", "later", "--process", "sleep", "9999")
+            later = await wait_for_tasks(cluster, "later", 1)
+            assert "2 restored" in await upgrade(cluster.manager, "--rollback")
+        assert (load.outcome.failed, load.outcome.failures) == (0, [])
+        assert await versions(cluster) == [LAST_VERSION] * 2
+        assert [await wait_for_tasks(cluster, "web", 2), await wait_for_tasks(cluster, "later", 1)] == [tasks, later]
+
+
+@pytest.mark.needs("git-history")
+@pytest.mark.parametrize("level", [features.UPGRADES - 1])
 async def test_manual_moves_a_pip_installation_onto_the_archive(release: Path, old: Path, new: Path) -> None:  # noqa: F811  # the imported fixture
     (block,) = [one for one in blocks("docs/upgrading.md") if "--strip-components" in one.text]
     async with installed_cluster(None, None, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:

@@ -25,7 +25,7 @@ from tests.support.managers import wait_for_tasks
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("git-history")]
 OLDER = {features.LEVEL_ENV_VAR: "1"}
-RELEASES: Final = {5: "a12943c", 6: "89fe6634", 7: "e1900070"}
+RELEASES: Final = {5: "a12943c", 6: "89fe6634", 7: "e1900070", 8: "a947aee0"}
 """The commit of each release, by its feature level."""
 LAST_LEVEL: Final = max(RELEASES)
 TUNNELS_LEVEL: Final = 7
@@ -84,8 +84,9 @@ def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize(
     ("level", "order"),
-    [(LAST_LEVEL, (0, 1)), (LAST_LEVEL, (1, 0)), (5, (0, 1))],
-    ids=["manager-first", "worker-first", "from-level-5"],
+    # From the last release, `swarm upgrade` takes the worker first: see test_swarm_upgrade.py.
+    [(LAST_LEVEL, (0, 1)), (7, (0, 1)), (7, (1, 0)), (5, (0, 1))],
+    ids=["manager-first", "from-level-7", "from-level-7-worker-first", "from-level-5"],
 )
 async def test_tasks_keep_running_while_their_nodes_are_upgraded(
     release: Path, level: int, order: tuple[int, int]

@@ -32,14 +32,16 @@ def failing_if(condition: str) -> str:
     return f"if {condition}: sys.exit(1)"
 
 
-def make_release(directory: Path, version: str, *, code: str = "", architecture: str = platform.machine()) -> Path:
-    """Return an archive of this source tree under another version. Its processes run `code` when they start."""
+def make_release(
+    directory: Path, version: str, *, code: str = "", architecture: str = platform.machine(), sources: Path = ROOT
+) -> Path:
+    """Return an archive of a source tree under another version. Its processes run `code` when they start."""
     directory.mkdir(exist_ok=True)
     release, python = directory / "release", Path(sys.executable).resolve()
     packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(release / "python")}))
     (packages / "swarmpy").mkdir(parents=True)
     (packages / "swarmpy/__init__.py").write_text(
-        f"import os, sys\n__version__ = {version!r}\n__path__ = [{str(ROOT / 'swarmpy')!r}]\n{code}\n"
+        f"import os, sys\n__version__ = {version!r}\n__path__ = [{str(sources / 'swarmpy')!r}]\n{code}\n"
     )
     (packages / "dependencies.pth").write_text(f"{sysconfig.get_path('purelib')}\n{sysconfig.get_path('platlib')}\n")
     (release / "python/pyvenv.cfg").write_text(f"home = {python.parent}\n")
@@ -57,8 +59,8 @@ def release_name(archive: Path) -> str:
 class InstalledCluster(Cluster):
     """A cluster with a stand-in for systemd, which restarts a swarmpyd that fails, unless its node is in `stopped`."""
 
-    def __init__(self, spec: ClusterSpec | None, network: Network | None = None) -> None:
-        super().__init__(spec=spec, network=network)
+    def __init__(self, spec: ClusterSpec | None, network: Network | None = None, root: Path | None = None) -> None:
+        super().__init__(spec=spec, network=network, root=root)
         self.stopped: set[Node] = set()
         self._notify_socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._notify_socket.bind(str(self.root / "notify"))

@@ -17,6 +17,10 @@ from tests.support.archives import extract
 STATES: Final = sorted((Path(__file__).parents[1] / "testdata" / "states").glob("*.tar.xz"))
 
 
+def level_of(archive: Path) -> int:
+    return int(archive.name.removeprefix("level-").partition(".")[0])
+
+
 def unpack(archive: Path, directory: Path) -> None:
     """Extract an archive from `scripts.keep_state` into an existing directory."""
     with tarfile.open(archive) as tar:

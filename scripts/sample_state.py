@@ -1,0 +1,460 @@
+"""Creates one of everything that a swarm stores, for `scripts/keep_state.py`.
+
+node1 is the manager, whose state directory is archived. node2 and node3 are workers; node3 is the one with problems.
+Every server that the nodes are given is on the loopback address of their own network namespace.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from scripts.cluster import Cluster, Node, until
+from swarmpy import __version__
+from swarmpy.manager.membership.member_record import LOG_DIRECTORY
+from swarmpy.model.reboot import RebootStep
+from swarmpy.model.service import RegistryAuth, SourceRevision
+from swarmpy.model.spec import STACK_LABEL, ContainerSpec, NetworkAttachment, Placement, ServiceSpec, TaskSpec
+from swarmpy.security.server_certificates import issue_internal, new_internal_root
+from swarmpy.worker.machine.namespace import open_in
+from tests.support.images import Entry, ImageBuilder, directory, write_layout_tar
+from tests.support.installations import make_release
+from tests.support.swarm import is_listening
+from tests.support.swarm_images import upload
+from tests.support.volume_plugin import VolumePluginServer
+
+BACKUPS: Final = "backups"
+"""The directory of the backup target, next to the nodes' directories."""
+BACKED_UP: Final = "backed up"
+"""The text of the file `saved` in the backup of the volume `ledger`."""
+
+MACHINE_CODE: Final = bytes.fromhex("833c240175076a22580f05ebf96a075f6a3c580f05")
+"""x86-64 code that calls exit(7) if it has an argument, and otherwise calls pause() forever."""
+
+NODE_FILES: Final = {
+    "node1": """\
+[network]
+address-pools = ["10.99.0.0/16"]
+
+[containers]
+allow-devices = ["/dev/fuse"]
+volume-plugins = ["{root}/plugins"]
+
+[reboot]
+managed = false
+""",
+    "node2": "",
+    "node3": "",
+}
+"""Each node's node.toml."""
+NAT_ADDRESS: Final = "10.83.0.200"
+NAT: Final = (
+    "add table ip router; add chain ip router out { type nat hook postrouting priority 100; }; "
+    f"add rule ip router out tcp dport 2377-2378 snat to {NAT_ADDRESS}"
+)
+FIREWALL: Final = "add table inet own; add chain inet own forward { type filter hook forward priority 0; policy drop; }"
+STACK_FILE: Final = "services: {idle: {command: /bin/sleep 1000, deploy: {replicas: 0}, x-swarmpy: {runtime: process}}}"
+SETUP_COMMANDS: Final = (
+    "node update --label-add zone=a node1",
+    "network create --attachable --label tier=back back",
+    "network create --driver overlay --subnet 10.200.0.0/24 --opt mtu=1400 front",
+    "network create --opt encrypted hidden",
+    "network create --driver macvlan --subnet 10.201.0.0/24 --aux-address nas=10.201.0.9 --opt parent=eth0 lan",
+    "swarm ca --rotate",
+    "config create --label tier=back settings {root}/settings",
+    "config create settings-2 {root}/settings",
+    "service create -d --process --name web --replicas 3 --env COLOUR=red"
+    " --label tier=front --update-parallelism 2 --stop-grace-period 2s -- /bin/sleep 1000",
+    "service create -d --process --name listening --publish 8080:8000,protocol=http --publish 5353:53/udp"
+    " --publish 9000:9000,mode=host --health-http :8000/well -- /bin/sleep 1000",
+    "service create -d --process --name elsewhere --constraint node.labels.zone==nowhere --network back -- /bin/true",
+    "service create -d --process --name done --restart-condition none -- /bin/false",
+    "service create -d --name box --network name=back,alias=chest --replicas 2 --constraint node.hostname==node1"
+    " --resolve-image never --stop-signal SIGKILL --mount type=volume,source=kept,target=/kept pause:1",
+    "service create -d --name doors --resolve-image never --constraint node.labels.zone==nowhere"
+    " --generic-resource gpu=0 --publish published=9001,target=80,mode=host"
+    " --publish published=9002,target=80,mode=host pause:1",
+    "run -d --name single --network back --stop-signal SIGKILL --restart unless-stopped pause:1",
+    "run --name ended --network none --label made=before pause:1 /pause now",
+    "swarm update --rebalance 24h",
+    "secret create --label tier=back password {root}/settings",
+    "config create --template-driver golang page {root}/settings",
+    "network create --scope local --driver bridge --subnet 10.202.0.0/24 --label made=before own",
+    "volume create --label made=before unused",
+    "tag pause:1 registry.example:5000/pause:by-hand",
+    "service create -d --name files --constraint node.hostname==node1 --resolve-image never --stop-signal SIGKILL"
+    " --secret password --config source=page,target=/page,mode=0400"
+    " --mount type=volume,source=slot-{{.Task.Slot}},target=/slot --mount type=volume,target=/anonymous pause:1",
+    "service create -d --name options --resolve-image never --constraint node.labels.zone==nowhere --runtime crun"
+    " --device /dev/fuse:/dev/own:r --ulimit nofile=100:200"
+    " --placement-pref spread=node.labels.zone --placement-strategy binpack --generic-resource gpu=1"
+    " --log-driver syslog --log-opt syslog-address=udp://127.0.0.1:5514 --network hidden"
+    " --mount type=volume,source=remote,target=/remote,volume-driver=plugin,volume-opt=size=1g"
+    " --mount type=volume,source=kept,target=/part,volume-subpath=part pause:1",
+    "service create -d --process --name everywhere --mode global -- /bin/sleep 1000",
+    "service create -d --process --name job --mode replicated-job --replicas 2 --max-concurrent 1 -- /bin/true",
+    "service create -d --process --name job-everywhere --mode global-job -- /bin/true",
+    "service create -d --process --name yearly --mode replicated-job --schedule '0 3 29 2 *'"
+    " --schedule-timezone Europe/Berlin -- /bin/true",
+    "run -d --name database --network own --stop-signal SIGKILL --restart unless-stopped"
+    " --volume named:/named --volume /anonymous pause:1",
+    "run --name stopped --network none --volume /anonymous pause:1 /pause now",
+    "commit stopped committed:1",
+    "service create -d --process --name failing --mode replicated-job --restart-condition none"
+    f" --label {STACK_LABEL}=shop -- /bin/false",
+    "service create -d --process --name deaf --publish 8083:8000 -- /bin/sleep 1000",
+    # Without an ACME email, no CA is contacted.
+    "swarm update --route-http-port 8880 --route-https-port 8443 --route-constraint node.labels.zone==a"
+    " --route-trusted-proxy 10.0.9.0/24 --route-access-log",
+    "service create -d --process --name routed --constraint node.labels.zone==nowhere --tls internal"
+    " --route shop.example/api:8000,strip-prefix,redirect-from=old.example,allow=10.0.0.0/8,hsts,timeout=5s"
+    " --route secure.example/app:8443,scheme=https,sticky,http2=false,strip-prefix,keep-redirects"
+    " --route plain.example:8000,tls=off,maintenance -- /bin/sleep 1000",
+    "service create -q --process --name canary --publish 8081:8000/http --ready-cmd true --update-monitor 1s"
+    " --before-update /bin/true --before-update-timeout 1m --update-deadline 1h --update-canary 1"
+    " --update-canary-weight 5% --update-promote 5s --update-max-errors 2% --update-max-latency 1s -- /bin/sleep 1000",
+    "service update -q --env-add VERSION=2 canary",
+    "service update -q --env-add VERSION=3 --update-promote manual --update-max-errors none"
+    " --update-max-latency none canary",
+    "service pause canary",
+    "service create -d --process --name scaled --publish 8082:8000/http --constraint node.labels.zone==nowhere"
+    " --replicas-min 1 --replicas-max 3 --scale-on requests=50 --idle-after 1h -- /bin/sleep 1000",
+    "service update -d --replicas-min 2 scaled",
+    "stack deploy -d -c {root}/compose.yaml shop",
+    "user create --role viewer --stack shop-* anna",
+    "token create --user anna --ttl never laptop",
+    "user create --role log-reader --stack shop ben",
+    "token create --role deployer --stack shop --allow port=8080,managers"
+    " --quota replicas=20,cpus=4,memory=8g,images=1g --ttl 3650d ci",
+    "swarm join-token --uses 2 worker",
+    # The node has its own network namespace, here and in the tests. Nothing listens there, so the alerts stay queued.
+    "alert add --webhook http://127.0.0.1:1/json",
+    "alert add --webhook http://127.0.0.1:1/slack --format slack",
+    "alert add --heartbeat http://127.0.0.1:1/heartbeat",
+    "alert add --name team --webhook https://127.0.0.1:1/team --stack shop --severity critical"
+    " --header 'Authorization: Bearer none' --ca-file {root}/ca.pem",
+    "alert mute --service elsewhere --for 30d --comment 'has no node'",
+    "alert mute --node node2 --for 30d",
+    "route renew shop.example",
+    "swarm update --log-retention 7300d --log-budget 100m",
+    "service create -q --process --name talker --mode replicated-job --constraint node.hostname==node1"
+    " -- /bin/echo last words",
+    "service rm talker",
+    "service create -d --process --name hungry --constraint node.hostname==node2 --limit-memory 16m"
+    " --restart-delay 1s --restart-max-attempts 2 -- /usr/bin/tail /dev/zero",
+)
+CONTAINER: Final = "--resolve-image never --stop-signal SIGKILL --update-monitor 1s"
+SPARE_NODE_COMMANDS: Final = (
+    f"service create -q --name roaming {CONTAINER} --constraint node.hostname==node3"
+    " --mount source=left,target=/left pause:1",
+    "service update -q --constraint-rm node.hostname==node3 --constraint-add node.hostname==node2 roaming",
+    "service create -q --process --name visitor --constraint node.hostname==node3 -- /bin/sleep 1000",
+    "service update -q --constraint-rm node.hostname==node3 visitor",
+    "node update --availability pause node3",
+)
+"""These leave a volume and one task on node3, which then gets no others."""
+CREATE_MEMBERS: Final = (
+    f"service create -d --name members {CONTAINER} --constraint node.hostname==node2 --replicas 3"
+    " --replicas-max-per-node 2 --mount source=member-{{.Task.Slot}},target=/data pause:1"
+)
+"""The third member finds no node, so updates wait for it."""
+BACKUP_COMMANDS: Final = (
+    f"backup target add --quiet main {{root}}/{BACKUPS}",
+    f"service create -q --name ledger {CONTAINER} --label {STACK_LABEL}=shop"
+    " --mount source=ledger,target=/data,volume-label=made=before --backup-schedule '0 3 29 2 *'"
+    " --backup-keep 7300d --backup-mode live --backup-target main pause:1",
+    f"service create -q --name dumped {CONTAINER} --mount source=dumped,target=/data"
+    " --backup-dump /dump --backup-restore /load pause:1",
+    "service create -d --name frozen --resolve-image never --replicas 0 --mount source=frozen,target=/data"
+    " --backup-max-pause 20s pause:1",
+)
+TRANSFER_COMMANDS: Final = (
+    "backup run ledger",
+    "backup verify ledger",
+    "volume restore ledger",
+    "volume move --to node1 ledger",
+    "volume import --node node1 imported {root}/pause.tar",
+)
+FAILING_COMMANDS: Final = ("backup run dumped", "volume move --from node1 --to node2 named")
+"""The image has no program for the dump, and a standalone container uses the volume. Both errors are stored."""
+CREATE_STUCK: Final = (
+    "service create -q --process --name stuck --replicas 4 --env NODE={{.Node.Hostname}} --update-monitor 1s"
+    " --update-order start-first --ready-cmd '[ $NODE = node2 ]' -- /bin/sleep 1000"
+)
+"""Its tasks become ready only on node2, so a move to another node never ends."""
+ISSUER_PORT: Final = 9400
+CA_PORT: Final = 14000
+USER_PORT: Final = 2376
+TAKEN_PORT: Final = 8084
+ACME_COMMANDS: Final = (
+    f"swarm update --acme-directory https://localhost:{CA_PORT}/dir --acme-ca {{root}}/ca.pem"
+    " --acme-email admin@shop.example",
+    "service update -d --route-add public.shop.example:8000,tls=acme routed",
+)
+SSO_COMMANDS: Final = (
+    f"sso add --client-id swarm --client-secret-file {{root}}/client-secret acme http://127.0.0.1:{ISSUER_PORT}",
+    "sso grant --group devs --role deployer --stack shop acme",
+)
+POST_SNAPSHOT_COMMANDS: Final = (
+    "service update -d --env-add COLOUR=blue web",
+    "config rm settings-2",
+    "service scale -d done=2",
+    "secret rotate password {root}/changed",
+    "config update page {root}/changed",
+    "swarm update --default-log-driver local --default-log-opt max-size=1m",
+    "swarm update --autolock",
+)
+RUNNING: Final = {"web": "3/3", "box": "2/2", "files": "1/1", "everywhere": "2/2", "shop_web": "1/1"}
+PASSWORD: Final = RegistryAuth(registry="registry.example:5000", username="somebody", password="none")
+WITH_PASSWORD: Final = ServiceSpec(
+    name="private",
+    task=TaskSpec(
+        container=ContainerSpec(image="registry.example:5000/app:1", open_stdin=True),
+        networks=(NetworkAttachment(target="back", driver_options={"option": "value"}),),
+        placement=Placement(constraints=("node.labels.zone==nowhere",)),
+    ),
+)
+
+
+def prepare_network(cluster: Cluster) -> None:
+    """Put node3 behind NAT and a firewall that blocks its containers, both of which the managers record."""
+    manager, node = cluster[0], cluster[2]
+    subprocess.run([*manager.location.nsenter, "ip", "route", "add", NAT_ADDRESS, "via", node.address], check=True)
+    subprocess.run([*node.location.nsenter, "nft", f"{NAT}; {FIREWALL}"], check=True)
+
+
+async def populate(cluster: Cluster) -> None:
+    """Create objects of every kind, some in a Raft snapshot and the rest in the log after it."""
+    node, root = cluster.manager, cluster.root
+    await _write_files(cluster)
+    await _upgrade(node, root)
+    await _run_commands(node, SPARE_NODE_COMMANDS)
+    await _run_commands(node, SETUP_COMMANDS)
+    await node.client.services.create(WITH_PASSWORD, auth=PASSWORD)
+    await _add_issuer(node)
+    await _order_certificate(node, root)
+    await _use_token(node)
+    await _add_plugin_volume(node, root)
+    await _add_swarm_images(node)
+    await _back_up_and_move(cluster)
+    await _wait_for_member(node)
+    await _begin_rebalance(node)
+    await _take_port(cluster)
+    await until(lambda: _has_replicas(node, RUNNING), what="the services are running")
+    await until(lambda: _has_alerts(node), what="an alert is stored")
+    await _compact_log(node)
+    await _run_commands(node, POST_SNAPSHOT_COMMANDS)
+    await until(lambda: _has_replicas(node, RUNNING), what="the services are running again")
+    await node.cli("service", "scale", "files=1")  # waits for the task with the new secret
+    await _begin_reboot(node, cluster[2])
+    await node.cli("swarm", "ca", "--rotate", "--disconnect-users", "--detach")  # waits for that node
+    for volume in await node.client.volumes.list():
+        if not volume.driver:
+            await asyncio.to_thread(Path(volume.mountpoint, "data").write_text, f"stored in {volume.name}")
+
+
+async def _write_files(cluster: Cluster) -> None:
+    """Write the files that the commands name, and give every node the image `pause:1`."""
+    root = cluster.root
+    (root / "settings").write_bytes(b"colour = red\n\x00\xff")
+    (root / "changed").write_bytes(b"service = {{.Service.Name}}\n")
+    (root / "compose.yaml").write_text(STACK_FILE)
+    (root / "client-secret").write_text("secret")
+    (root / BACKUPS).mkdir()
+    ca = new_internal_root("sample", time.time())
+    server = issue_internal(ca, "localhost", time.time())
+    (root / "ca.pem").write_bytes(ca.cert_pem)
+    (root / "server.pem").write_bytes(server.chain_pem + server.key_pem)
+    write_layout_tar(root / "pause.tar", {"pause:1": _pause_image("kept").build({"Entrypoint": ["/pause"]})})
+    for node in cluster.nodes:
+        await node.cli("image", "import", str(root / "pause.tar"), "pause:1")
+
+
+def _pause_image(empty_directory: str) -> ImageBuilder:
+    return ImageBuilder().layer([directory(empty_directory), Entry("pause", _build_pause_binary(), 0o755)])
+
+
+def _build_pause_binary() -> bytes:
+    """Return a 141-byte static executable: an ELF header, one segment that maps the whole file, and the code."""
+    top, start = 0x400000, 64 + 56
+    size = start + len(MACHINE_CODE)
+    magic = b"\x7fELF\x02\x01\x01".ljust(16, b"\0")
+    header = struct.pack("<HHIQQQIHHHHHH", 2, 62, 1, top + start, 64, 0, 0, 64, 56, 1, 0, 0, 0)
+    return magic + header + struct.pack("<IIQQQQQQ", 1, 5, 0, top, top, size, size, 4096) + MACHINE_CODE
+
+
+async def _upgrade(node: Node, root: Path) -> None:
+    """Upgrade to another build of this same release."""
+    archive = make_release(root / "rebuilt", __version__, code="# rebuilt")
+    await node.cli("swarm", "upgrade", str(archive), "--snapshot", str(root / "before.snap"), timeout_s=180.0)
+    await node.cli("swarm", "upgrade", "--finalize")
+
+
+async def _add_issuer(node: Node) -> None:
+    async with _serving(node, ISSUER_PORT, sys.executable, "-m", "oidc_provider_mock", f"--port={ISSUER_PORT}"):
+        await _run_commands(node, SSO_COMMANDS)
+
+
+async def _order_certificate(node: Node, root: Path) -> None:
+    """Place an ACME order that stays open, because the CA delays its validation for years."""
+    pem, config = str(root / "server.pem"), root / "pebble.json"
+    settings = {"listenAddress": f"127.0.0.1:{CA_PORT}", "certificate": pem, "privateKey": pem, "httpPort": 8880}
+    config.write_text(json.dumps({"pebble": settings}))
+    delayed = ("env", "PEBBLE_VA_SLEEPTIME=1000000000", "PEBBLE_WFE_NONCEREJECT=0")
+    async with _serving(node, CA_PORT, *delayed, "pebble", f"-config={config}", "-dnsserver=127.0.0.1:1") as output:
+        await _run_commands(node, ACME_COMMANDS)
+        await until(lambda: "/chalZ/" in output.read_text(), what="the order is placed")
+    await until(lambda: "certificate_failed" in node.log(), what="the CA is missed")
+
+
+async def _use_token(node: Node) -> None:
+    await node.cli("swarm", "update", "--user-port", str(USER_PORT))
+    token = (await node.cli("token", "create", "--role", "viewer", "--stack", "shop", "used")).out.strip()
+    await _until_listening(node, node.address, USER_PORT)
+    command = [*node.location.nsenter, sys.executable, "-m", "swarmpy", "service", "ls"]
+    environ = {**node.environ, "SWARMPY_HOST": node.address, "SWARMPY_TOKEN": token}
+    await asyncio.to_thread(subprocess.run, command, env=environ, check=True, stdout=subprocess.DEVNULL)
+
+    async def is_recorded() -> bool:
+        return any(one.last_used_at for one in await node.client.tokens.list())
+
+    await until(is_recorded, what="the token's use is stored")
+
+
+async def _add_plugin_volume(node: Node, root: Path) -> None:
+    (data := root / "plugin-data").mkdir()
+    with VolumePluginServer(root / "plugins" / "nas.sock", data):
+        await node.cli("volume", "create", "--driver", "nas", "--opt", "size=1g", "--label", "made=before", "share")
+
+
+async def _add_swarm_images(node: Node) -> None:
+    """Upload an image that no service uses, and one that a service of a deployer's stack runs on the manager."""
+    await upload(node.client, "shop", _pause_image("unused").build({}), name="unused", fingerprint="sha256:" + "3" * 64)
+    uploaded = await upload(node.client, "shop", _pause_image("shipped").build({"Entrypoint": ["/pause"]}))
+    container = ContainerSpec(image=uploaded.status.image.id, stop_signal="SIGKILL")
+    task = TaskSpec(container=container, placement=Placement(constraints=("node.hostname==node1",)))
+    spec = ServiceSpec(name="shop_web", labels={STACK_LABEL: "shop"}, task=task)
+    await node.client.services.create(spec, source=SourceRevision(commit="1" * 40))
+    await node.cli("service", "scale", "shop_web=1")  # waits for the task
+    changed = replace(spec, task=replace(task, force_update=1))
+    source = SourceRevision(commit="2" * 40, is_dirty=True)
+    await node.client.services.update((await node.client.services.get(spec.name)).service, changed, source=source)
+
+
+async def _back_up_and_move(cluster: Cluster) -> None:
+    """Back up and restore a volume on node2, and move it to the manager."""
+    node = cluster.manager
+    await _run_commands(node, _while_paused("node1", BACKUP_COMMANDS))
+    volume = await cluster[1].client.volumes.get("ledger")
+    await asyncio.to_thread(Path(volume.mountpoint, "saved").write_text, BACKED_UP)
+    await _run_commands(node, TRANSFER_COMMANDS)
+    await _run_commands(node, FAILING_COMMANDS, statuses=(1,))
+
+
+async def _wait_for_member(node: Node) -> None:
+    """Leave a service with an update that waits for a member, after one that was allowed to proceed."""
+
+    async def is_waiting() -> bool:
+        return (await node.client.services.get("members")).service.member_wait is not None
+
+    async def has_proceeded() -> bool:
+        return not await is_waiting()
+
+    await _run_commands(node, [CREATE_MEMBERS])
+    await until(lambda: _has_replicas(node, {"members": "2/3"}), what="two members are running")
+    await node.cli("service", "update", "-d", "--env-add", "VERSION=2", "members")
+    await until(is_waiting, what="the update waits for a member")
+    await node.cli("service", "proceed", "members")
+    await until(has_proceeded, what="the update proceeds")
+    await until(lambda: _has_replicas(node, {"members": "2/3"}), what="two members are running again")
+    await node.cli("service", "update", "-d", "--env-add", "VERSION=3", "members")
+    await until(is_waiting, what="the next update waits")
+
+
+async def _begin_rebalance(node: Node) -> None:
+    await _run_commands(node, (*_while_paused("node1", [CREATE_STUCK]), "service rebalance -d stuck"))
+
+
+async def _take_port(cluster: Cluster) -> None:
+    """Keep node2 from serving a published port. The socket is closed when this process ends."""
+    taken = open_in(cluster[1].location.netns, lambda: socket.create_server(("", TAKEN_PORT)))
+    taken.detach()
+    await cluster.manager.cli("service", "update", "-d", "--publish-add", f"{TAKEN_PORT}:8000/http", "scaled")
+
+    async def is_reported() -> bool:
+        return bool((await cluster.client.nodes.get("node2")).unserved_ports)
+
+    await until(is_reported, what="node2 reports the port")
+
+
+async def _compact_log(node: Node) -> None:
+    await node.cli("swarm", "update", "--snapshot-interval", "10")
+    for number in range(20):
+        await node.cli("node", "update", "--label-add", f"number={number}", "node2")
+    snapshots = node.state_dir / "manager" / LOG_DIRECTORY / "snap"
+    await until(lambda: any(snapshots.glob("*.snap")), what="a snapshot exists")
+    await node.cli("swarm", "update", "--snapshot-interval", "10000")
+
+
+async def _begin_reboot(node: Node, worker: Node) -> None:
+    """Leave a reboot that was canceled after its order, and whose node has not come back."""
+
+    async def is_ordered() -> bool:
+        return (await node.client.nodes.get(worker.name)).reboot_step is RebootStep.REBOOTING
+
+    await node.cli("node", "reboot", "--detach", "--yes", "--force", worker.name)
+    await until(is_ordered, what="the reboot is ordered")
+    await node.cli("node", "reboot", "--cancel")
+    await asyncio.to_thread(worker.power_off)
+
+
+@asynccontextmanager
+async def _serving(node: Node, port: int, *command: str) -> AsyncIterator[Path]:
+    """Run a server in a node's network namespace, and yield the file with its output."""
+    log = node.log_path.with_name(f"port-{port}.log")
+    with log.open("wb") as output:
+        server = await asyncio.create_subprocess_exec(*node.location.nsenter, *command, stdout=output, stderr=output)
+    try:
+        await _until_listening(node, "127.0.0.1", port)
+        yield log
+    finally:
+        server.kill()
+        await server.wait()
+
+
+async def _until_listening(node: Node, address: str, port: int) -> None:
+    await until(lambda: open_in(node.location.netns, lambda: is_listening(address, port)), what=f"port {port} is open")
+
+
+def _while_paused(name: str, lines: Iterable[str]) -> tuple[str, ...]:
+    """Return commands that run `lines` while a node gets no new tasks."""
+    return (f"node update --availability pause {name}", *lines, f"node update --availability active {name}")
+
+
+async def _run_commands(node: Node, lines: Iterable[str], statuses: Collection[int] = (0, 7)) -> None:
+    """Run commands, and check their exit statuses. `run` passes on the 7 of `/pause now`."""
+    for line in lines:
+        done = await node.cli(*shlex.split(line.replace("{root}", str(node.state_dir.parent))), check=False)
+        assert done.status in statuses, f"{line}: {done.out}{done.err}"
+
+
+async def _has_replicas(node: Node, replicas: Mapping[str, str]) -> bool:
+    listed = (await node.cli("service", "ls", "--format", "{{.Name}} {{.Replicas}}")).out.splitlines()
+    shown = dict(line.split(maxsplit=1) for line in listed)
+    return all(shown[name].startswith(count) for name, count in replicas.items())
+
+
+async def _has_alerts(node: Node) -> bool:
+    return any(receiver.firing for receiver in await node.client.alerts.list())
