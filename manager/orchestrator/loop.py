@@ -24,7 +24,7 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.served_ports import previously_served_ports
-from swarmpy.manager.policy.volume_affinity import affinity_with
+from swarmpy.manager.policy.volume_groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
@@ -233,7 +233,8 @@ class Orchestrator:
             since=self._since,
             nodes=lambda: self._store.view().all(NODES),
             network_needs=lambda: required_capabilities_by_network(self._store.view()),
-            affinity=lambda task, version: affinity_with(self._store.view(), task, version),
+            affinity=lambda task, version: placement_affinity(self._store.view(), task, version),
+            stays=lambda version: stays_with_volumes(self._store.view(), version),
             tasks=lambda: self._store.view().find(TASKS, "service_id", service.id),
             served_ports=lambda: previously_served_ports(self._store.view(), service),
         )

@@ -46,6 +46,7 @@ class ServiceContext:
         nodes: Callable[[], Iterable[Node]] = tuple,
         network_needs: Callable[[], Mapping[str, str]] = dict,
         affinity: Callable[[Task, ServiceVersion], VolumeNodeAffinity] = lambda *_: VolumeNodeAffinity(),
+        stays: Callable[[ServiceVersion], bool] = has_affinity,
         tasks: Callable[[], Iterable[Task]] = tuple,
         served_ports: Callable[[], Set[TargetPort]] = frozenset,
     ) -> None:
@@ -58,6 +59,7 @@ class ServiceContext:
             network_needs: returns the node capability each network requires
                 (`swarmpy.model.required_capabilities.network_capability`), by id.
             affinity: returns the volume affinity that a task's slot has with a version.
+            stays: returns whether the tasks of a version stay with their volumes while their node reboots.
             tasks: returns all tasks of the service.
             served_ports: returns the ports that the version before the current update listened on.
         """
@@ -70,7 +72,7 @@ class ServiceContext:
         self.nodes = nodes
         self._network_needs = network_needs
         self._version = version
-        self._affinity = affinity
+        self._affinity, self._stays = affinity, stays
         self._lost: dict[str, bool] = {}
         self._differs: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
@@ -142,7 +144,7 @@ class ServiceContext:
         if node is None or not node.is_cordoned or node.spec.availability is Availability.DRAIN or not task.slot:
             return False
         version = self._version(task.spec_version)
-        return version is None or not has_affinity(version)
+        return version is None or not self._stays(version)
 
     def _is_replaceable(self, task: Task) -> bool:
         """Return whether to give up a task on a node that is down. One whose successor would need that node stays."""

@@ -13,8 +13,8 @@ Every other slot *follows*: it goes where the data is. Take `app`, which writes 
     the same, with `require`   waits for node1                     waits for node1
 
 So a follower never starts on an empty volume unless a leader has done so, which raises the issue `data_left_behind`.
-The group is *tied* to its node, and no leader leaves, if any of its slots must wait for that node or no other node
-suits all its services.
+The group is *tied* to its node, and no leader leaves, if any of its slots must wait for that node, if no other node
+suits all its services, or if a shared volume has data but no leader that runs, as after a job has filled it.
 """
 
 from __future__ import annotations
@@ -97,9 +97,10 @@ class VolumeGroup:
         return [found for tier in tiers if (found := {node_id for node_id in tier if not self._is_away(node_id)})]
 
     @cached_property
-    def is_data_away(self) -> bool:
-        """Whether there is data to follow, and all its nodes are down, drained or removed."""
-        return bool(self.data) and all(self._is_away(claim.node_id) for claim in self.data)
+    def missing_data(self) -> list[VolumeClaim]:
+        """The part of `data` that is only on nodes which are down, drained or removed."""
+        available = {claim.source for claim in self.data if not self._is_away(claim.node_id)}
+        return [claim for claim in self.data if claim.source not in available]
 
     def awaited_node(self) -> Node | None:
         """Return the unavailable node to which a group without shared data is tied, as by a database's socket."""
@@ -109,8 +110,8 @@ class VolumeGroup:
 
     def stranded_data(self, node_id: str) -> VolumeClaim | None:
         """Return a claim on the data that followers would wait for if they lost this node; None if it would move."""
-        is_only_here = bool(self.data) and all(claim.node_id == node_id for claim in self.data)
-        return self.data[0] if is_only_here and not self._data_will_move else None
+        elsewhere = {claim.source for claim in self.data if claim.node_id != node_id}
+        return next((one for one in self.data if one.source not in elsewhere and not self._will_move(one)), None)
 
     def leads(self, affinity: VolumeNodeAffinity) -> bool:
         """Return whether a slot with this affinity has written to a shared volume."""
@@ -123,10 +124,10 @@ class VolumeGroup:
         binding = tuple(claim for claim in claims if claim in own.binding)
         binding = binding or tuple(claim for claim in claims if self._holds_back(claim))
         affinity = VolumeNodeAffinity(claims, binding, own.reported)
-        if binding or self.leads(affinity) or not self.is_data_away or self._data_will_move:
+        if binding or self.leads(affinity):
             return affinity
-        data = tuple(self.data)
-        return VolumeNodeAffinity(data, data, data)
+        awaited = tuple(claim for claim in self.missing_data if not self._will_move(claim))
+        return VolumeNodeAffinity(awaited, awaited, awaited) if awaited else affinity
 
     def warning(self, task: Task, node_id: str) -> str:
         """Return what `service ps` shows for a task on this node; empty if it misses no data and no other member."""
@@ -201,10 +202,9 @@ class VolumeGroup:
     def _wanted_slots(self) -> set[tuple[str, int]]:
         return {(name, task.slot) for name, task in self._tasks if task.is_wanted}
 
-    @cached_property
-    def _data_will_move(self) -> bool:
-        """Whether a leader is free to start on another node. Its followers then need not wait for the old one."""
-        return any(self._is_in_use(claim) and not self._is_tied(claim.node_id) for claim in self.data)
+    def _will_move(self, claim: VolumeClaim) -> bool:
+        """Return whether a claim's slot is free to start on another node, and will take its followers along."""
+        return self._is_in_use(claim) and not self._is_tied(claim.node_id)
 
     def _is_outdated(self, claim: VolumeClaim) -> bool:
         """Return whether to ignore a claim that a slot has released or inherited, because the group is elsewhere."""
@@ -231,7 +231,12 @@ class VolumeGroup:
             stored = (claim for name in self.services for claim in self._view.find(VOLUME_CLAIMS, "service", name))
             slots = {_slot(claim) for claim in stored if claim.node_id == node_id}
             slots.update((name, task.slot) for name, task in self._tasks if task.node_id == node_id)
-            self._ties[node_id] = self._is_only_node(node_id) or any(self._waits_for(*one, node_id) for one in slots)
+            current = (claim for volume in self.shared for claim in self._current(volume) if not claim.is_released)
+            self._ties[node_id] = (
+                any(claim.node_id == node_id and not self._is_in_use(claim) for claim in current)
+                or self._is_only_node(node_id)
+                or any(self._waits_for(name, slot, node_id) for name, slot in slots)
+            )
         return self._ties[node_id]
 
     def _waits_for(self, name: str, slot: int, node_id: str) -> bool:

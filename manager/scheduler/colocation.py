@@ -44,7 +44,7 @@ class GroupPlacer:
         if (node := self._group.awaited_node()) is not None and node.id in self._node_set.nodes:
             return PlacementResult({}, {self._waiting_for_node(self._node_set.nodes[node.id]): [t.id for t in tasks]})
         waiting: dict[PendingReason, list[str]] = {}
-        if self._group.is_data_away:
+        if self._group.missing_data:
             if followers := [task.id for task in tasks if not self._group.leads(affinities[task.id])]:
                 waiting[self._waiting_for_leader()] = followers
             tasks = [task for task in tasks if self._group.leads(affinities[task.id])]
@@ -59,7 +59,7 @@ class GroupPlacer:
 
     def obstacles(self) -> dict[str, str]:
         """Return, by node id, why the group keeps a new replica off a node."""
-        if self._group.is_data_away:
+        if self._group.missing_data:
             return dict.fromkeys(self._node_set.nodes, self._waiting_for_leader().message)
         for node_ids in self._candidates():
             infos = [self._node_set.nodes[node_id] for node_id in sorted(node_ids)]
@@ -136,7 +136,7 @@ class GroupPlacer:
         return PendingReason(message, (Reason.WAITING_FOR_VOLUME, *obstacle.causes))
 
     def _waiting_for_leader(self) -> PendingReason:
-        claim = self._group.data[0]
+        claim = self._group.missing_data[0]
         message = f"waits for node {claim.node_name}, or for a service that writes to {claim.label} to start on another"
         return PendingReason(message, (Reason.WAITING_FOR_VOLUME,))
 

@@ -238,6 +238,25 @@ async def test_a_reader_waits_for_what_a_finished_job_has_written_until_it_is_re
         assert (task.node_id, task.volume_warning) == ("a", "its shared volume media has its data on node c")
 
 
+async def test_a_writer_does_not_leave_the_data_that_a_finished_job_has_written_for_its_group():
+    async with safe_swarm() as swarm:
+        await fill_once(swarm, "certs")
+        await deploy_all(swarm, user("nginx", "media:ro", "certs:ro"), app())
+        await swarm.set_node("c", availability=Availability.DRAIN)
+        assert swarm.newest("app").pending_reason.startswith("waits for node c, which has its data (volume media)")
+        await swarm.set_node("c", **BACK)
+        assert where(swarm, "app", "nginx") == ["c", "c"]
+
+
+async def test_a_reader_keeps_running_on_a_node_that_is_only_cut_off():
+    async with safe_swarm() as swarm:
+        await deploy_all(swarm, app(volume_affinity=VolumeAffinity.REQUIRE), nginx())
+        before = swarm.running("nginx")
+        await swarm.set_node("a", state=NodeState.DOWN)
+        await swarm.set_node("a", **BACK)
+        assert swarm.running("nginx") == before
+
+
 async def test_a_task_waits_while_other_services_fill_its_groups_node():
     async with safe_swarm() as swarm:
         filler = user("filler", memory=90, constraints=("node.id==a",))
