@@ -218,7 +218,7 @@ class NodeStatsTable:
         total = sums.of(service.id)
         usage = _sum_resources(total.measured) if total.running_tasks else _IDLE
         if sums.has_traffic and self._is_counted(service):
-            usage = total.rates.fill(usage, has_requests=_has_http_port(service))
+            usage = total.rates.fill(usage, has_requests=_counts_requests(service))
         return ServiceStats(
             id=service.id,
             name=service.name,
@@ -233,7 +233,7 @@ class NodeStatsTable:
         """Return a service's running tasks and the stopped ones that had traffic, by slot and then newest first."""
         samples = self.current_samples(view, now_s)
         rates = _task_rates(samples.values(), service.id) if self._is_counted(service) else None
-        has_requests, rows = _has_http_port(service), []
+        has_requests, rows = _counts_requests(service), []
         tasks = view.find(TASKS, "service_id", service.id)
         for task in sorted(tasks, key=lambda task: (task.slot, task.pinned_to, -task.created_at)):
             sample = samples.get(task.node_id)
@@ -264,13 +264,13 @@ class NodeStatsTable:
 
         Otherwise the kernel may be forwarding it, and zero would be wrong.
         """
-        return service.id in self._service_totals or _has_http_port(service)
+        return service.id in self._service_totals or _counts_requests(service)
 
     def _totals(self, service: Service, counted: _TrafficCounters | None) -> TrafficTotals:
         if not self._is_counted(service):
             return TrafficTotals()
         counted = counted or _TrafficCounters()
-        requests = counted.requests if _has_http_port(service) else None
+        requests = counted.requests if _counts_requests(service) else None
         return TrafficTotals(connections=counted.connections, requests=requests, errors=counted.errors)
 
 
@@ -290,9 +290,10 @@ def _is_running(task: Task, sample: NodeStatsSample | None) -> bool:
     return task.state == task.desired_state == _RUNNING or (sample is not None and task.id in sample.report.tasks)
 
 
-def _has_http_port(service: Service) -> bool:
-    ports = service.endpoint.ports
-    return any(port.app_protocol is AppProtocol.HTTP and port.mode is PublishMode.INGRESS for port in ports)
+def _counts_requests(service: Service) -> bool:
+    """Return whether a service has a route or an HTTP port. A route's target port may also be published as TCP."""
+    ports = (port for port in service.endpoint.ports if port.mode is PublishMode.INGRESS)
+    return bool(service.spec.routes) or any(port.app_protocol is AppProtocol.HTTP for port in ports)
 
 
 def _sum_resources(samples: Sequence[ResourceSample]) -> Usage:

@@ -100,6 +100,15 @@ async def test_usage_is_summed_over_tasks_and_traffic_over_load_balancers(leader
     assert [(one.usage.requests_per_s, one.disk_ratio) for one in leader.stats.nodes()] == [(10, 0.9), (20, 0.9)]
 
 
+async def test_requests_of_a_route_are_shown_if_its_target_is_also_a_plain_port(leader):
+    routed = msgspec.structs.replace(DB, spec=msgspec.structs.replace(DB.spec, routes=(RouteSpec("db", 80),)))
+    await leader.change(SERVICES, "db", spec=routed.spec)
+    leader.report("n1", (Traffic("db", requests=50), Traffic("db", "d1", requests=50)))
+    stats = await leader.service(routed)
+    assert (stats.usage.requests_per_s, stats.totals.requests) == (10, 50)
+    assert [one.usage.requests_per_s for one in leader.stats.tasks(routed)] == [10]
+
+
 async def test_responses_are_summed_by_route_and_unknown_without_a_serving_node(leader):
     async def set_routes(*hosts):
         routes = tuple(RouteSpec(host, 80) for host in hosts)
