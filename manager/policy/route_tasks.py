@@ -12,7 +12,8 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.route_status import RouteStatus
-from swarmpy.model.states import NodeState
+from swarmpy.model.service import Service
+from swarmpy.model.states import ModeKind, NodeState
 from swarmpy.model.task import Task
 
 
@@ -20,14 +21,23 @@ def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator
     """Yield each route with the tasks that get its requests and listen on their port for it."""
     serving: dict[str, list[tuple[Task, PortAliases]]] = {}
     for route in routes:
+        service = view.get(SERVICES, route.service_id)
+        assert service is not None, "a route belongs to a service"
         if route.service_id not in serving:
-            serving[route.service_id] = list(_serving_tasks(view, route.service_id))
+            serving[route.service_id] = list(_serving_tasks(view, service))
         target = TargetPort(route.spec.port)
         chosen = ((task, aliases.get(target, target)) for task, aliases in serving[route.service_id])
         ports = [port.port for task, port in chosen if _listens_on(task, port)]
         former_ports = tuple(sorted(port for port in ports if port != target.port))
         firewalls = _firewall_problems(view, {task.node_id for task, _ in serving[route.service_id]})
-        yield replace(route, ready_tasks=len(ports), former_ports=former_ports, firewall_problems=firewalls)
+        yield replace(
+            route,
+            ready_tasks=len(ports),
+            former_ports=former_ports,
+            firewall_problems=firewalls,
+            is_idle=service.is_idle,
+            has_no_replicas=service.spec.mode.kind is ModeKind.REPLICATED and not service.spec.mode.replicas,
+        )
 
 
 def _firewall_problems(view: StoreView, node_ids: Iterable[str]) -> dict[str, str]:
@@ -35,11 +45,9 @@ def _firewall_problems(view: StoreView, node_ids: Iterable[str]) -> dict[str, st
     return {node.name: "; ".join(problems) for node in nodes if (problems := node.description.firewall_problems)}
 
 
-def _serving_tasks(view: StoreView, service_id: str) -> Iterator[tuple[Task, PortAliases]]:
-    service = view.get(SERVICES, service_id)
-    assert service is not None, "a route belongs to a service"
+def _serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, PortAliases]]:
     aliases = aliases_by_version(view, service)
-    for task in view.find(TASKS, "service_id", service_id):
+    for task in view.find(TASKS, "service_id", service.id):
         node = view.get(NODES, task.node_id) if task.is_discoverable else None
         if node is not None and node.state is not NodeState.DOWN and not is_withheld(service, task):
             yield task, aliases.get(task.spec_version, {})

@@ -44,7 +44,8 @@ class RouteStatus(Model, frozen=True):
 
     `ready_tasks` counts the tasks that answer its requests. `former_ports` has the port of each of them that belongs to
     a version in which the route had another port. `firewall_problems` has the messages of the nodes whose firewall
-    blocks task traffic and that run one of those tasks, by node name.
+    blocks task traffic and that run one of those tasks, by node name. `is_idle` is whether the service was scaled to
+    zero until its next request, and `has_no_replicas` whether a user scaled it to zero.
     """
 
     service_id: str
@@ -54,6 +55,8 @@ class RouteStatus(Model, frozen=True):
     certificates: tuple[CertificateStatus, ...] = ()
     former_ports: tuple[int, ...] = ()
     firewall_problems: dict[str, str] = {}
+    is_idle: bool = False
+    has_no_replicas: bool = False
 
     @property
     def troubled_redirects(self) -> tuple[CertificateStatus, ...]:

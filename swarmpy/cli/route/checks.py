@@ -137,11 +137,16 @@ def _check_tasks(route: RouteStatus) -> Check:
     if spec.maintenance:
         fix = f"run `swarmpy service update --route-add {spec.address}:{spec.port},maintenance=false {service}`"
         return Check(Outcome.WARNING, "Route", f"{spec.address} shows the maintenance page", fix)
-    text = f"{spec.address} goes to port {spec.port} of service {service}, with {route.ready_tasks} ready"
+    target = f"{spec.address} goes to port {spec.port} of service {service}"
+    text = f"{target}, with {route.ready_tasks} ready"
     if route.ready_tasks:
         text += " task" if route.ready_tasks == 1 else " tasks"
         for port, count in Counter(route.former_ports).items():
             text += f", {count} of them still on port {port}"
         return Check(Outcome.OK, "Route", text)
+    if route.is_idle:
+        return Check(Outcome.OK, "Route", f"{target}, which is idle and starts for the next request")
     fix = f"see `swarmpy service ps {service}`, and check that its program listens on port {spec.port}"
+    if route.has_no_replicas:
+        fix = f"it is scaled to 0: run `swarmpy service scale {service}=1`"
     return Check(Outcome.FAILED, "Route", f"{text} tasks", fix)

@@ -28,6 +28,10 @@ def test_a_working_route_has_no_findings():
     assert findings() == []
 
 
+def test_an_idle_service_is_not_a_failure():
+    assert findings(replace(ROUTE, ready_tasks=0, is_idle=True)) == []
+
+
 @pytest.mark.parametrize(
     ("change", "start", "words"),
     [
@@ -41,6 +45,7 @@ def test_a_working_route_has_no_findings():
         (with_certificate(state="renewal-failed", problem="limit", fix="wait"), "warning Cert", "11 days: limit; wait"),
         ({"route": replace(ROUTE, firewall_problems={"node2": "add a rule"})}, "FAILED Firewall", "add a rule; have"),
         ({"route": replace(ROUTE, ready_tasks=0)}, "FAILED Route", "swarmpy service ps web"),
+        ({"route": replace(ROUTE, ready_tasks=0, has_no_replicas=True)}, "FAILED Route", "service scale web=1"),
     ],
 )
 def test_what_is_missing_is_named(change, start, words):
