@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import json
+import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -11,10 +11,14 @@ from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.flags import UPDATE_FLAGS
 from swarmpy.cli.service.spec_builder import update_spec
 from swarmpy.cli.service.update import update
-from swarmpy.errors import invalid
+from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import FailureAction, RestartCondition, Runtime, UpdateOrder, enum_name
+from swarmpy.stack.files.dotenv import parse_value, split_entries
+from swarmpy.stack.files.limits import YamlExpansionBudget
 from swarmpy.units import format_duration
+
+_ESCAPES: Final = str.maketrans({"\n": r"\n", "\r": r"\r", "\t": r"\t", '"': r"\"", "\\": r"\\", "$": r"\$"})
 
 
 class FlagValue(NamedTuple):
@@ -109,43 +113,62 @@ def settings_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[FlagV
 
 
 def environment_text(env: Iterable[str]) -> str:
-    """Return one `NAME=value` line for each variable. A value that would not survive editing is a JSON string."""
-    lines = []
-    for entry in env:
-        name, equals, value = entry.partition("=")
-        is_plain = value.isprintable() and value == value.strip() and not value.startswith('"')
-        lines.append(f"{name}{equals}{value if is_plain else json.dumps(value)}")
-    return "\n".join(lines)
+    """Return the variables as a `.env` file, one on each line."""
+    return "\n".join(map(_environment_line, env))
+
+
+def _environment_line(entry: str) -> str:
+    name, equals, value = entry.partition("=")
+    if not value.isprintable() or "'" in value or "\\" in value:
+        value = f'"{value.translate(_ESCAPES)}"'
+    elif value != value.strip() or any(character in value for character in '"#$'):
+        value = f"'{value}'"
+    return name + equals + value
 
 
 def environment_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[FlagValue]:
-    """Yield the flags that turn the spec's variables into those of the form's `environment_text`."""
+    """Yield the flags that turn the spec's variables into those of the form's `.env` text."""
     if "variables" not in form:
         raise invalid("the form has no variables: load the page again")
     old = {entry.partition("=")[0]: entry for entry in spec.task.container.env}
-    new: dict[str, str] = {}
-    for number, line in enumerate(form["variables"].split("\n"), 1):
-        name, equals, value = line.strip().partition("=")
-        if not name and not equals:
-            continue
-        if name not in old and (not name or name.startswith("#") or any(letter.isspace() for letter in name)):
-            raise invalid(f"line {number}: write NAME=value, without comments or spaces in the name")
-        if not equals and old.get(name) != name:  # a bare name unsets a variable of the image, and may stay
-            raise invalid(f'line {number} has no "=": write NAME=value, or delete the line to remove the variable')
-        if name in new:
-            raise invalid(f"line {number}: {name} is set twice; delete one of its lines")
-        new[name] = name + equals + (_unquote(value, number) if value.startswith('"') else value)
+    new = _parse_environment(form["variables"].replace("\r\n", "\n"), old.values())
     yield from (FlagValue("env-rm", name) for name in old if name not in new)
     yield from (FlagValue("env-add", entry) for name, entry in new.items() if old.get(name) != entry)
 
 
-def _unquote(value: str, line: int) -> str:
-    try:
-        text: str = json.loads(value)
-        text.encode()  # an escape may be half of a surrogate pair
-    except ValueError:
-        raise invalid(f'line {line}: a value in quotes must be one JSON string, such as "a\\nb"') from None
-    return text
+def _parse_environment(text: str, current: Iterable[str]) -> dict[str, str]:
+    """Return the entries of a `.env` text by name. As in Compose, the last line for a name wins.
+
+    An unedited line stands for its `current` entry, which may be a bare name, or a name that the syntax lacks.
+    """
+    unedited = {_environment_line(entry): entry for entry in current}
+    entries: dict[str, str] = {}
+    values: dict[str, str] = {}
+    budget = YamlExpansionBudget()
+    for number, match, line in split_entries(text):
+        try:
+            entry = unedited.get(line) or _parse_entry(match, values, budget)
+        except SwarmError as error:
+            raise invalid(f"line {number}: {error.message}") from error
+        if entry:
+            name, _, value = entry.partition("=")
+            entries[name], values[name] = entry, value
+    return entries
+
+
+def _parse_entry(match: re.Match[str] | None, earlier: Mapping[str, str], budget: YamlExpansionBudget) -> str:
+    """Return `NAME=value`, or "" for a comment or a blank line."""
+    if match is None:
+        raise invalid("write NAME=value, with the value either fully quoted or unquoted")
+    if not match["name"]:
+        return ""
+    if not match["given"]:
+        raise invalid('it has no "=": write NAME=value, or delete the line to remove the variable')
+    missing: list[str] = []
+    value = parse_value(match, earlier, missing.append, budget)
+    if missing:
+        raise invalid(f"no earlier line sets {missing[0]}: put single quotes around the value to keep a literal $")
+    return f"{match['name']}={value}"
 
 
 def apply_flags(spec: ServiceSpec, flags: Iterable[FlagValue]) -> ServiceSpec:

@@ -90,7 +90,7 @@ def read_dot_env(path: Path, known: Mapping[str, str], budget: YamlExpansionBudg
         try:
             if match is None:
                 raise invalid("its quotes do not enclose the whole value")
-            found[name] = _parse_value(match, variables, missing.append, budget)
+            found[name] = parse_value(match, variables, missing.append, budget)
         except LimitError as error:
             raise LimitError(f"{path}:{number}: {name}: {error.message}") from error
         except SwarmError as error:
@@ -126,7 +126,7 @@ def read_variables(
         name = match["name"]
         if match["given"]:
             try:
-                found[name] = _parse_value(match, variables, missing, budget)
+                found[name] = parse_value(match, variables, missing, budget)
             except SwarmError as error:
                 raise invalid(f"{path}:{number}: {name}: {error.message}") from error
         elif name and name in known:
@@ -182,7 +182,7 @@ def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: 
     """Return an entry's interpolated value, or None if it refers to an unset variable or is malformed."""
     missing: list[str] = []
     try:
-        value = _parse_value(match, variables, missing.append, budget)
+        value = parse_value(match, variables, missing.append, budget)
     except LimitError:
         raise
     except SwarmError:
@@ -191,10 +191,17 @@ def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: 
 
 
 def _read_entries(path: Path, budget: YamlExpansionBudget) -> Iterator[tuple[int, re.Match[str] | None, str]]:
-    """Yield (line number, match, first line) for each entry. The match is None for an invalid line."""
     check_size(path)
     text = read_text(path)
     budget.charge(values=1 + text.count("\n"), characters=len(text), where=path)
+    return split_entries(text)
+
+
+def split_entries(text: str) -> Iterator[tuple[int, re.Match[str] | None, str]]:
+    """Yield (line number, match, first line) for each entry. The match is None for an invalid line.
+
+    A match has the groups `name`, which a comment or a blank line lacks, and `given`, which a bare name lacks.
+    """
     position, number = 0, 1
     while position < len(text):
         match = _LINE.match(text, position)
@@ -209,7 +216,7 @@ def _syntax_error(path: Path, number: int) -> SwarmError:
     return invalid(f"{path}:{number}: expected NAME=value, with the value either fully quoted or unquoted")
 
 
-def _parse_value(
+def parse_value(
     match: re.Match[str], variables: Mapping[str, str], missing: MissingVariableCallback, budget: YamlExpansionBudget
 ) -> str:
     if match["single"] is not None:

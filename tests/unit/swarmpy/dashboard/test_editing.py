@@ -24,7 +24,7 @@ def with_env(*env):
     return ServiceSpec(name="shop_web", labels={STACK_LABEL: "shop"}, task=task)
 
 
-@given(st.text(st.characters(codec="utf-8")))
+@given(st.text(st.characters(codec="utf-8") | st.sampled_from("'\"\\$#{} n\n\r")))
 def test_any_value_survives_the_editor(value):
     spec = with_env(f"A={value}", "UNSET")
     form = {"variables": environment_text(spec.task.container.env).replace("\n", "\r\n")}
@@ -32,16 +32,24 @@ def test_any_value_survives_the_editor(value):
     assert list(environment_flags(with_env("UNSET"), form)) == [("env-add", f"A={value}")]
 
 
+def test_env_file_can_be_pasted():
+    text = "A=old\n\n# the database\nexport USER = 'a$b #1' # who\nURL=db://${USER}@db\nKEY=\"one\ntwo\"\nA=new\n"
+    flags = environment_flags(with_env("A=old"), {"variables": text.replace("\n", "\r\n")})
+    assert [value for _, value in flags] == ["A=new", "USER=a$b #1", "URL=db://a$b #1@db", "KEY=one\ntwo"]
+
+
+def test_unusual_names_survive_the_editor():
+    spec = with_env("#A=1", "B:C=2", "D/E=$F")
+    assert list(environment_flags(spec, {"variables": environment_text(spec.task.container.env)})) == []
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("A=1\nB", 'line 2 has no "="'),
-        ("A=1\n\nA=2", "line 3: A is set twice"),
-        ("export A=1", "line 1: write NAME=value"),
-        ("#A=1", "without comments"),
+        ("A=1\nB", 'line 2: it has no "="'),
         ("=1", "line 1: write NAME=value"),
-        ('A="open', "one JSON string"),
-        ('A="\\ud800"', "one JSON string"),
+        ('A=1\n\nB="open', "line 3: write NAME=value, with the value either fully quoted"),
+        ("A=pa$word", "no earlier line sets word: put single quotes"),
     ],
 )
 def test_bad_variables_are_explained(text, message):
