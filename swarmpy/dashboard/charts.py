@@ -82,7 +82,7 @@ def draw_chart(metric: Metric, history: Sequence[StatsPoint]) -> Chart:
             area += f"M{run[0][0]},{HEIGHT}L{path}V{HEIGHT}Z"
     width = round((WIDTH - x(points[0][0])) / max(1, len(points) - 1), 1)
     columns = [
-        (round(x(at) - width / 2, 1), width, f"{formatting.local_time(at, '%H:%M:%S')}  {metric.format(value)}")
+        (round(x(at) - width / 2, 1), width, f"{formatting.local_time(at, '%H:%M:%S %Z')}  {metric.format(value)}")
         for at, value in points
     ]
     latest = metric.format(getattr(history[-1].usage, metric.field))

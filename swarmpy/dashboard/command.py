@@ -16,6 +16,8 @@ from swarmpy.dashboard.shared import commands as shared
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.client.contexts import RemoteContext
+    from swarmpy.client.user_context import UserPortContext
 
 _STDIN = 0
 
@@ -46,7 +48,7 @@ def dashboard(session: Session, port: int | None) -> None:
     context = session.remote_context()
 
     async def work(client: Client) -> None:
-        name = context.name if context else (await client.node.info()).description.hostname
+        name = cluster_name(context) if context else (await client.node.info()).description.hostname
         clock, program = session.clock or SystemClock(), _program(session)
         async with serve(client, clock, port=port, name=name, program=program, environ=session.environ) as new_link:
             stopped = asyncio.Event()
@@ -69,9 +71,24 @@ dashboard.add_command(shared.publish)
 dashboard.add_command(shared.serve)
 
 
+def cluster_name(context: RemoteContext | UserPortContext) -> str:
+    """Return a context's name or, for the nameless context of SWARMPY_HOST, its first host."""
+    from swarmpy.client.contexts import HOST_CONTEXT
+    from swarmpy.client.user_context import UserPortContext
+
+    if isinstance(context, UserPortContext) and context.name == HOST_CONTEXT:
+        return context.hosts[0].host
+    return context.name
+
+
 def _program(session: Session) -> str:
     """Return `swarmpy` with the options that make a copied command reach this cluster, even after `context use`."""
+    from swarmpy.client.contexts import HOST_CONTEXT
+    from swarmpy.client.user_context import HOST_VARIABLE
+
     if context := session.remote_context():
+        if context.name == HOST_CONTEXT:
+            return f"{HOST_VARIABLE}={shlex.quote(session.environ[HOST_VARIABLE])} swarmpy"
         return shlex.join(("swarmpy", "--context", context.name))
     if session.state_dir is not None:
         return shlex.join(("swarmpy", "--state-dir", str(session.state_dir.absolute())))

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import shlex
-from datetime import datetime
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from swarmpy.cli.access.grants import format_expiry, format_grants
 from swarmpy.cli.output import summaries
 from swarmpy.dashboard import status
+from swarmpy.dashboard.time_zones import in_browser_zone
 from swarmpy.ids import short_id
 from swarmpy.model.access import Role
 from swarmpy.model.release_progress import is_canary
@@ -79,7 +79,12 @@ def age(seconds: float) -> str:
 
 
 def local_time(at: float, pattern: str = "%Y-%m-%d %H:%M:%S %Z") -> str:
-    return datetime.fromtimestamp(at).astimezone().strftime(pattern)
+    return in_browser_zone(at).strftime(pattern)
+
+
+def time_zone(at: float) -> str:
+    """Return the name of the zone that `local_time` uses, such as `Europe/Berlin`."""
+    return str(in_browser_zone(at).tzinfo)
 
 
 def plural(count: int, noun: str) -> str:
@@ -108,6 +113,7 @@ FILTERS: Final[dict[str, Any]] = {
     "shell": shlex.quote,
     "short_id": short_id,
     "size": size,
+    "time_zone": time_zone,
     "without_digest": without_digest,
 }
 GLOBALS: Final[dict[str, Any]] = {

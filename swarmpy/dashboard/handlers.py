@@ -25,6 +25,7 @@ from swarmpy.dashboard.pages.search import SUGGESTIONS, find_objects
 from swarmpy.dashboard.rendering import STATIC_DIR, Renderer
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.terminal import run_terminal
+from swarmpy.dashboard.time_zones import use_browser_zone
 
 MAX_REQUEST_BYTES: Final = 64 * 1024
 MAX_ACTION_BYTES: Final = 512 * 1024
@@ -72,7 +73,7 @@ async def read_form(request: web.Request) -> dict[str, str]:
 
 def new_application(guard: Middleware) -> web.Application:
     """Return an application with the security headers and the static files. `guard` checks every request."""
-    app = web.Application(middlewares=[guard], client_max_size=MAX_REQUEST_BYTES)
+    app = web.Application(middlewares=[guard, use_browser_zone], client_max_size=MAX_REQUEST_BYTES)
     app.on_response_prepare.extend((auth.add_security_headers, _cache_static_files))
     app.router.add_static("/static", STATIC_DIR, name="static")
     return app

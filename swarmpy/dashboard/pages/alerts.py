@@ -1,10 +1,15 @@
-"""The page of alert receivers, which only admins see, and of mutes."""
+"""The page of current and recent alerts, of mutes, and of the receivers, which only admins see."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from swarmpy.dashboard.pages.base import Page, PageContext
+from swarmpy.dashboard.pages.events import event_rows, recent_events
 from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind
 from swarmpy.model.issues import Severity
+
+MAX_ALERTS: Final = 10
 
 
 def alert_settings(view: PageContext) -> Page:
@@ -15,7 +20,12 @@ def alert_settings(view: PageContext) -> Page:
     def may_end(mute: AlertMute) -> bool:
         return is_admin or (mute.owning_stack is not None and view.may("operator", mute.owning_stack))
 
+    history = recent_events(view).value
+    sent = [event for event in history.events if event.action.startswith("alert:")] if history else []
     values = {
+        "issues": view.issues(),
+        "max_alerts": MAX_ALERTS,
+        "recent": event_rows(view, sent[:MAX_ALERTS]),
         "receivers": receivers,
         "receiver_kinds": tuple(ReceiverKind),
         "severities": tuple(Severity),

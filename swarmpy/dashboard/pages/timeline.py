@@ -17,6 +17,7 @@ from swarmpy.dashboard.status import BadgeColor, version_badge
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.failures import failure_times
 from swarmpy.model.history import HistoryEntry
+from swarmpy.model.hook import hook_job_name
 from swarmpy.model.issues import ClusterIssue, Severity
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
@@ -28,11 +29,14 @@ SAME_FAILURE_S: Final = 5.0
 """How far apart the times may be that a node and the managers record for one failure."""
 KINDS: Final = {"deploy": "Deploys", "crash": "Failures", "scale": "Scaling", "alert": "Alerts"}
 _CRASH_ACTIONS: Final = ("fail", "oom")
-_DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis", "hook")
+_DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis")
 
 
 class TimelineEntry(NamedTuple):
-    """`kind` is a key of `KINDS`, or empty. With a `task_id`, the entry's logs are only that task's."""
+    """`kind` is a key of `KINDS`, or empty. With a `task_id`, the entry's logs are only that task's.
+
+    With `is_hook`, they are those of the before-update command, which runs as a job of its own.
+    """
 
     at: float
     kind: str
@@ -40,9 +44,12 @@ class TimelineEntry(NamedTuple):
     title: str
     details: str = ""
     task_id: str = ""
+    is_hook: bool = False
 
     def logs_url(self, service: str) -> str:
         """Return the log page at this moment. A task's logs are short or end here, so they get no start."""
+        if self.is_hook:
+            return logs_link(service=hook_job_name(service), task=self.task_id, at=f"{self.at:.3f}")
         since = 0 if self.task_id else math.floor(self.at) - LOGS_BEFORE_S
         until = math.ceil(self.at) + LOGS_AFTER_S
         return logs_link(service=service, task=self.task_id, since=since, until=until, at=f"{self.at:.3f}")
@@ -97,6 +104,11 @@ def _event_entry(row: EventRow) -> TimelineEntry | None:
     if event.kind == "task":
         kind, task_id = "crash" if row.tone is BadgeColor.BAD else "", event.id if "node" in event.attributes else ""
         return TimelineEntry(event.at, kind, row.tone, f"{row.name} {row.summary}", row.details, task_id)
+    if topic == "hook" or event.action == "release: hook":
+        task_id = event.attributes.get("task", "")
+        return TimelineEntry(
+            event.at, "deploy", row.tone, f"The service {row.summary}", row.details, task_id, is_hook=True
+        )
     if topic == "alert":
         return TimelineEntry(event.at, "alert", row.tone, event.action.capitalize().replace(":", ""), row.details)
     kind = (

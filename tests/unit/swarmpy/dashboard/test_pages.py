@@ -11,8 +11,10 @@ from msgspec.structs import replace
 from yarl import URL
 
 from swarmpy.client import Change, Changes, Code, SwarmError
+from swarmpy.client.contexts import ContextStore
 from swarmpy.dashboard import server
 from swarmpy.dashboard.charts import CPU, draw_chart
+from swarmpy.dashboard.command import cluster_name
 from swarmpy.dashboard.pages.events import select_events
 from swarmpy.dashboard.pages.services import TABS
 from swarmpy.dashboard.spec_changes import spec_changes
@@ -391,3 +393,19 @@ def test_rollback_preview_hides_text_values():
         ("environment", "", ""),
         ("limits CPU", "1", "0"),
     ]
+
+
+async def test_alerts_page_lists_current_and_recent_alerts():
+    client = FakeClient()
+    client.alerts = SimpleNamespace(list=returning([]), mutes=returning([]))
+    client.cluster.issues = returning([ClusterIssue("k", "critical", "node", "n1", "one", "node one is down")])
+    resolved = NodeEvent("service", "alert: resolved", "s1", 1.0, {"name": "web", "message": "web keeps crashing"})
+    client.recent_events = returning(([resolved], 1))
+    async with dashboard(client) as (http, _, _):
+        text = (await get(http, "/alerts")).text
+    assert "node one is down" in text
+    assert "web keeps crashing" in text
+
+
+def test_cluster_of_the_host_variable_is_named_after_its_first_host():
+    assert cluster_name(ContextStore({"SWARMPY_HOST": "tcp://a.test:2376,b.test"}).select()) == "a.test"

@@ -1,0 +1,40 @@
+"""The time zone in which a request's page shows times: the browser's, which `static/zone.js` puts in a cookie."""
+
+from __future__ import annotations
+
+import re
+from contextvars import ContextVar
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from typing import Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+COOKIE: Final = "swarmpy-zone"
+_VALUE: Final = re.compile(r"(?P<name>[A-Za-z0-9_+/-]{1,64}):(?P<offset_minutes>-?[0-9]{1,3})")
+_zone: ContextVar[tzinfo | None] = ContextVar("zone", default=None)
+
+
+def parse_zone(cookie: str) -> tzinfo | None:
+    """Return the zone of a cookie such as `Europe/Berlin:60`, or its present offset if this machine lacks the zone."""
+    if (match := _VALUE.fullmatch(cookie)) is None:
+        return None
+    try:
+        return ZoneInfo(match["name"])
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        return timezone(timedelta(minutes=int(match["offset_minutes"])))
+
+
+@web.middleware
+async def use_browser_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
+    token = _zone.set(parse_zone(request.cookies.get(COOKIE, "")))
+    try:
+        return await handler(request)
+    finally:
+        _zone.reset(token)
+
+
+def in_browser_zone(at: float) -> datetime:
+    """Return a Unix time in the browser's zone or, before the browser has named it, in this machine's."""
+    return datetime.fromtimestamp(at, UTC).astimezone(_zone.get())
