@@ -105,7 +105,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                     yield response
         if follow:
             ending = "has stopped" if subject.task_id else "was removed"
-            yield pb.SearchLogsResponse(warnings=[f"{subject} {ending}: no more lines will follow"])
+            yield pb.SearchLogsResponse(warnings=[f"no more lines will follow: {subject} {ending}"])
         yield caught_up
 
     async def QuoteLogs(self, request: pb.QuoteLogsRequest, context: Any) -> pb.QuoteLogsResponse:  # noqa: N802  # the same

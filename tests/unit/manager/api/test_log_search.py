@@ -69,7 +69,7 @@ async def test_follow_reads_tasks_that_were_removed_during_the_search_and_ends_w
         await worker.send(logs=pb.LogChunk(subscription_id=last.id, lines=[line], done=True))
         *_, page, ending, _ = await rest
         assert b"last words" in page.page
-        assert ending.warnings == ["web was removed: no more lines will follow"]
+        assert ending.warnings == ["no more lines will follow: web was removed"]
 
 
 async def test_reader_that_fell_behind_the_store_is_told_to_search_again(tmp_path, monkeypatch):
