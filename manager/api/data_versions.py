@@ -7,6 +7,7 @@ then updated one by one, as if by their user. If this is interrupted, the caller
 from __future__ import annotations
 
 from dataclasses import dataclass
+from hashlib import sha256
 from hmac import compare_digest
 from typing import Generic, TypeVar
 
@@ -81,6 +82,11 @@ class ConfigOrSecretUpdater(Generic[T]):
         """
         view, noun = self._store.view(), self._table.noun
         row = find_named(view, self._table, ref)
+        if options.digest:
+            is_changed = not compare_digest(sha256(read_plaintext(view, row)).digest(), options.digest)
+            return ConfigOrSecretUpdateResult(
+                without_data(msgspec.structs.replace(row, number=row.number + is_changed))
+            )
         if options.labels_only:
             if spec.data and not compare_digest(read_plaintext(view, row), spec.data):
                 raise invalid(f"only updates to Labels are allowed: the data of {noun} {row.name} differs")

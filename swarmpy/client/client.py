@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from swarmpy.client.configs import Configs
     from swarmpy.client.containers import Containers
     from swarmpy.client.deploys import Deploys
+    from swarmpy.client.host_paths import HostPaths
     from swarmpy.client.images import Images
     from swarmpy.client.local import LocalNode
     from swarmpy.client.local_networks import LocalNetworks
@@ -446,6 +447,14 @@ class Client:
         from swarmpy.client.stats import Stats
 
         return Stats(self._transport.control(stats_pb2, "Stats"), self._call)
+
+    @cached_property
+    def host_paths(self) -> HostPaths:
+        """The sources of bind mounts on the cluster's nodes."""
+        from swarmpy.api.v1 import host_paths_pb2
+        from swarmpy.client.host_paths import HostPaths
+
+        return HostPaths(self._transport.control(host_paths_pb2, "HostPaths"), self._call)
 
     @cached_property
     def ping(self) -> Ping:

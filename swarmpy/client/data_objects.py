@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from swarmpy.api.v1 import control_pb2 as pb
@@ -87,6 +88,16 @@ class DataObjects(Generic[SpecT, RowT, UpdatedT]):
         )
         response = await self._call(method, request, timeout_s)
         return self._updated(self._row_in(response), tuple(response.service_ids), tuple(response.warnings))
+
+    async def find_payload(self, row: RowT, data: bytes, *, timeout_s: float | None = None) -> str:
+        """Return the id of an object's data version in `row` if that has this data, and otherwise "".
+
+        Only a digest is sent. It needs feature level 9, and the permission to update the object.
+        """
+        options = pb.DataUpdate(dry_run=True, digest=sha256(data).digest())
+        method, request = self._prepare("Update{}", request_id=self._call.request_id(), ref=row.id, options=options)
+        latest = self._row_in(await self._call(method, request, timeout_s))
+        return row.payload if latest.number == row.number else ""
 
     async def remove(self, ref: str, *, timeout_s: float | None = None) -> str:
         """Remove an object and return its id."""

@@ -171,7 +171,10 @@ def _with_versions(
 
 
 def _with_version(requested: FileReference, previous: FileReference | None) -> FileReference:
-    if previous is None or requested.payload not in ("", previous.payload):
+    if previous is None:
+        return requested
+    requested = replace(requested, archive_part=requested.archive_part or previous.archive_part)
+    if requested.payload not in ("", previous.payload):
         return requested
     return replace(requested, payload=previous.payload, is_template=previous.is_template)
 

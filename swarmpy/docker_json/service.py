@@ -254,6 +254,7 @@ def _file_reference_document(reference: FileReference, kind: str) -> Document:
         f"{kind}ID": object_id,
         f"{kind}Name": reference.source,
         f"{kind}Version": int(number or 0),
+        **({"ArchivePart": reference.archive_part} if reference.archive_part else {}),
     }
 
 

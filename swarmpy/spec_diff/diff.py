@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -14,10 +14,18 @@ from swarmpy import units
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.masking import HIDDEN
-from swarmpy.model.payloads import split_payload_id
+from swarmpy.model.payloads import archives, split_payload_id
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec
-from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, NetworkAttachment, PortSpec, ServiceSpec
+from swarmpy.model.spec import (
+    STACK_LABEL,
+    ContainerSpec,
+    FileReference,
+    Mount,
+    NetworkAttachment,
+    PortSpec,
+    ServiceSpec,
+)
 from swarmpy.model.spec_fields import Sensitivity, fields_by_path
 from swarmpy.model.states import enum_name
 from swarmpy.model.template import target_ports, task_template
@@ -31,6 +39,7 @@ from swarmpy.spec_diff.equivalence import normalize_spec
 
 _ENV: Final = "task.container.env"
 _MOUNTS: Final = "task.container.mounts"
+_UPLOADS: Final = ".uploads"  # they are secrets in a spec, but volumes in a stack file
 _COMMANDS: Final = ("task.container.command", "task.container.args", "release.before_update.command")
 _BACKUP_COMMANDS: Final = {"backup.dump": "backup.dump_command", "backup.restore": "backup.restore_command"}
 _INTERNAL_FIELDS: Final = ("name", "task.force_update", "omitted")
@@ -69,7 +78,7 @@ def diff_specs(
         had, has = before.get(field, ()), after.get(field, ())
         if had != has and plain_before.get(field) != plain_after.get(field):
             removed, added = (tuple(one for one in a if one not in b) for a, b in ((had, has), (has, had)))
-            key = compose_key(field, new if field in after else old, {})
+            key = compose_key(field.removesuffix(_UPLOADS), new if field in after else old, {})
             if not (removed or added):  # only the order changed: show both lists in full
                 removed, added = had, has
             if hide_values:
@@ -104,6 +113,9 @@ def _flatten(value: object, field: str, networks: Mapping[str, str]) -> Iterator
         return
     if isinstance(value, ServiceSpec):
         value = _without_implicit_alias(value)
+    if isinstance(value, ContainerSpec) and (uploads := archives(value)):
+        yield f"{_MOUNTS}{_UPLOADS}", tuple(_format_upload(target, parts) for target, parts in uploads.items())
+        value = replace(value, secrets=tuple(one for one in value.secrets if not one.archive_part))
     if isinstance(value, ReleasePolicy):
         yield from ((f"{field}.{name}", (text,)) for name, text in format_settings(value).items())
         yield from _flatten(value.before_update, f"{field}.before_update", networks)
@@ -133,6 +145,13 @@ def _without_implicit_alias(spec: ServiceSpec) -> ServiceSpec:
         replace(one, aliases=tuple(alias for alias in one.aliases if alias != own)) for one in spec.task.networks
     )
     return replace(spec, task=replace(spec.task, networks=joined))
+
+
+def _format_upload(target: str, parts: Sequence[FileReference]) -> str:
+    """Describe uploaded files. The sum of the parts' versions changes with every edit."""
+    numbers = [int(split_payload_id(one.payload)[1] or 1) for one in parts]
+    size = f" in {len(parts)} parts" if len(parts) > 1 else ""
+    return f"files at {target} (version {sum(numbers) - len(parts) + 1}{size})"
 
 
 def _format_scalar(value: object, field: str) -> str:

@@ -13,7 +13,14 @@ import grpc.aio
 import msgspec
 
 from scripts.cluster.credentials import connect_as
-from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, deploys_pb2_grpc, events_pb2_grpc, sso_pb2_grpc
+from swarmpy.api.v1 import (
+    access_pb2_grpc,
+    control_pb2_grpc,
+    deploys_pb2_grpc,
+    events_pb2_grpc,
+    host_paths_pb2_grpc,
+    sso_pb2_grpc,
+)
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
 from swarmpy.clock import SystemClock
@@ -27,6 +34,7 @@ from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import LeaderForwarder
+from swarmpy.manager.api.host_paths import HostPathsServicer
 from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
@@ -61,7 +69,10 @@ def in_stack(stack, spec):
 
 
 class AccessHarness:
-    """`admin` is the local admin's client. `on_read_barrier` is awaited when the manager catches up."""
+    """`admin` is the local admin's client. `on_read_barrier` is awaited when the manager catches up.
+
+    `node_paths` has the paths that exist on each node, or the error with which it responds, by its id.
+    """
 
     def __init__(self, state_dir, store, stack):
         self.state_dir, self.store, self.clock = state_dir, store, FakeClock()
@@ -69,11 +80,17 @@ class AccessHarness:
         self.issuer = FakeIssuer(self.clock)
         self.forwarder = LeaderForwarder(SimpleNamespace(is_leader=True), {}.__getitem__, SystemClock())
         self.on_read_barrier = partial(asyncio.sleep, 0)
+        self.node_paths = {}
         self._stack, self._tokens = stack, 0
         stack.push_async_callback(self.admin.aclose)
 
     async def read_barrier(self):
         await self.on_read_barrier()
+
+    async def find_paths(self, node_id, paths):
+        if isinstance(present := self.node_paths.get(node_id, ()), Exception):
+            raise present
+        return frozenset(paths) & frozenset(present)
 
     def connect(self, text, scheme=TOKEN_SCHEME):
         client = connect_as(self.state_dir, scheme + text)
@@ -104,6 +121,7 @@ async def access_api():
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
         deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(guarded, clock, random_bytes), server)
+        host_paths_pb2_grpc.add_HostPathsServicer_to_server(HostPathsServicer(harness.find_paths, guarded), server)
         audit = AuditTrail(store, clock, lambda record: store.update(lambda tx: audit_log.append(tx, record)))
         sessions = SessionWriter(store, audit, harness.forwarder)
         logins = SsoLogins(store, clock, random_bytes, audit, harness.issuer, sessions)

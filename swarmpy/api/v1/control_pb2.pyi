@@ -2216,12 +2216,15 @@ class DataUpdate(_message.Message):
     EXCLUDED_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     LABELS_ONLY_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
     again: _builtins.bool
     """update services that use an older version even if the data is unchanged"""
     dry_run: _builtins.bool
     """return the result without changing anything"""
     labels_only: _builtins.bool
     """keep the data; a caller that relabels a secret cannot read it"""
+    digest: _builtins.bytes
+    """a dry run that compares this SHA-256 with that of the stored data, and ignores the spec"""
     @_builtins.property
     def excluded(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """names of services that the caller updates itself"""
@@ -2233,10 +2236,11 @@ class DataUpdate(_message.Message):
         excluded: _abc.Iterable[_builtins.str] | None = ...,
         dry_run: _builtins.bool = ...,
         labels_only: _builtins.bool = ...,
+        digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["again", b"again", "dry_run", b"dry_run", "excluded", b"excluded", "labels_only", b"labels_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["again", b"again", "digest", b"digest", "dry_run", b"dry_run", "excluded", b"excluded", "labels_only", b"labels_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

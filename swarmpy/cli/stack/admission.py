@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from swarmpy.cli.stack.data import ConfigOrSecretVersion, Payloads, apply_data, list_data, with_payloads
 from swarmpy.cli.stack.images import has_placeholder
 from swarmpy.cli.stack.networks import with_network_ids
@@ -13,6 +15,7 @@ from swarmpy.cli.stack.preparation import resolve_images
 from swarmpy.client.service_results import SpecCheck
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError
 from swarmpy.model.access import NO_QUOTA, Role, is_granted
+from swarmpy.model.payloads import DataSpec
 from swarmpy.model.quota import quota_on
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.spec_diff.equivalence import are_equivalent
@@ -131,6 +134,8 @@ async def _check(
     client: Client, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, replaced: Sequence[str] = ()
 ) -> SpecCheck:
     """Return the managers' check of a spec, with any validation errors as its conflicts."""
+    if isinstance(spec, DataSpec):
+        spec = msgspec.structs.replace(spec, data=b"-")  # the data is valid and may be large, so it is sent only once
     try:
         return await client.services.check(spec, replaced=replaced)
     except InvalidSpecError as error:

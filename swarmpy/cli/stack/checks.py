@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.admission import admit_stack
+from swarmpy.cli.stack.bind_mounts import resolve_bind_mounts
 from swarmpy.cli.stack.data import fetch_existing_data
 from swarmpy.cli.stack.discovery import check_discovery
 from swarmpy.cli.stack.networks import check_external
@@ -34,6 +35,8 @@ async def check_stack(
     """
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
+    request = await resolve_bind_mounts(session, client, request, existing, found)
+    found.raise_if_any()  # the other checks would blame the bind mounts that were not replaced
     expected = await request.images.expect(client, request.desired)
     admitted = await admit_stack(session, client, name, expected, request.data, existing, resolver, prune=request.prune)
     await check_volumes(client, name, request.desired, existing)

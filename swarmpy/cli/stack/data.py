@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from swarmpy.cli.stack.archives import restorable_parts, send_parts
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.model.spec import STACK_LABEL, FileReference
-from swarmpy.stack.configs_secrets import DATA_KINDS, StackConfigOrSecret, StackConfigOrSecretKind
+from swarmpy.stack.configs_secrets import DATA_KINDS, SECRET, StackConfigOrSecret, StackConfigOrSecretKind
 from swarmpy.stack.order import StackService
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
 
 
@@ -81,8 +83,11 @@ async def apply_data(
         else:
             planned.append(f"{sign} {what}")
 
-    payloads: Payloads = {}
-    for one in data:
+    sent = await send_parts(session, client, [one for one in data if one.archive], existing, planned)
+    payloads = {
+        (SECRET.noun, name): ConfigOrSecretVersion(payload, is_template=False) for name, payload in sent.items()
+    }
+    for one in (one for one in data if not one.archive):
         noun, key, api = one.kind.noun, (one.kind.noun, one.name), _data_api(client, one.kind)
         row = existing.get(key)
         if row is None:
@@ -135,7 +140,9 @@ async def remove_data(session: Session, client: Client, data: Sequence[tuple[str
                 raise
 
 
-def unused_data(existing: Sequence[tuple[str, str]], desired: Sequence[StackConfigOrSecret]) -> list[tuple[str, str]]:
-    """Return the stack's secrets and configs that its Compose files no longer declare."""
-    kept = {(one.kind.noun, one.name) for one in desired}
-    return [key for key in existing if key not in kept]
+async def unused_data(client: Client, request: DeployRequest) -> list[tuple[str, str]]:
+    """Return the stack's secrets and configs that it no longer declares, except the files that a rollback needs."""
+    declared = {(one.kind.noun, one.name) for one in request.data}
+    unused = [key for key in await list_stack_data(client, request.name) if key not in declared]
+    needed = await restorable_parts(client, request, [name for noun, name in unused if noun == SECRET.noun])
+    return [(noun, name) for noun, name in unused if noun != SECRET.noun or name not in needed]

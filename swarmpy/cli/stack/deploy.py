@@ -12,7 +12,7 @@ from swarmpy.cli.rollout.group import RolloutGroup
 from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.checks import check_stack
-from swarmpy.cli.stack.data import apply_data, list_data, list_stack_data, remove_data, unused_data, with_payloads
+from swarmpy.cli.stack.data import apply_data, list_data, remove_data, unused_data, with_payloads
 from swarmpy.cli.stack.dependencies import DependencyWaiter
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
 from swarmpy.cli.stack.ordering import DeployOrder
@@ -109,8 +109,9 @@ class _StackDeploy:
         joined = await create_networks(session, client, await drop_disallowed_settings(session, client, admitted))
         own = {one.spec.name for one in (*joined, *(existing if request.whole else ()))}
         payloads = await apply_data(session, client, request.data, known, sorted(own))
+        declared = {(one.kind.noun, one.name) for one in request.data if not one.archive}
         self._rotated = [
-            " ".join(key) for key, row in known.items() if key in payloads and payloads[key].payload != row.payload
+            " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
         ]
         services = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
         self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)
@@ -128,7 +129,7 @@ class _StackDeploy:
         session, client, request = self._session, self._client, self._request
         networks = unused_networks(await list_stack_networks(client, request.name), request.desired)
         await remove_networks(session, client, networks)
-        await remove_data(session, client, unused_data(await list_stack_data(client, request.name), request.data))
+        await remove_data(session, client, await unused_data(client, request))
 
     async def _wait(self) -> str:
         """Wait for the services, and return the summary; empty if an update waits for the user."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.checks import check_stack
-from swarmpy.cli.stack.data import apply_data, list_data, list_stack_data, unused_data, with_payloads
+from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
 from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
 from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, resolve_images
 from swarmpy.cli.stack.state import fetch_stack_state
@@ -51,7 +51,7 @@ def show_plan(session: Session, request: DeployRequest, *, show_values: bool) ->
                 f"network {network.name}"
                 for network in unused_networks(await list_stack_networks(client, name), desired)
             ]
-            removed += [f"{noun} {one}" for noun, one in sorted(unused_data(await list_stack_data(client, name), data))]
+            removed += [f"{noun} {one}" for noun, one in sorted(await unused_data(client, checked))]
         steps = plan_deploy(services, existing, prune=prune, tasks=tasks)
         for warning in await data_warnings(client, steps):
             session.warn(f"Warning: {warning}")

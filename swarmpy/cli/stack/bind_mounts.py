@@ -1,0 +1,135 @@
+"""The check of a stack's bind mounts against the nodes, which turns those of the project's files into uploads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING
+
+from swarmpy.cli.stack.archives import with_stored_payloads
+from swarmpy.client import TaskFilter
+from swarmpy.model import features
+from swarmpy.shipping.bind_mounts import (
+    BindMount,
+    Deployed,
+    MountDecision,
+    archive_name,
+    bind_mounts,
+    decide_host_path,
+    decide_project_path,
+)
+from swarmpy.shipping.project_files import Project
+from swarmpy.shipping.uploads import UploadBuilder, upload_warnings, with_uploads
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.files.load import working_directory
+from swarmpy.stack.warning_format import format_warnings
+
+if TYPE_CHECKING:
+    from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.request import DeployRequest
+    from swarmpy.client import Client
+    from swarmpy.model.service import Service
+
+
+async def resolve_bind_mounts(
+    session: Session, client: Client, request: DeployRequest, existing: Sequence[Service], found: StackDiagnostics
+) -> DeployRequest:
+    """Return the request with uploads in place of the project's files that the nodes lack. Nothing is sent yet."""
+    binds = [bind for service in request.desired.services for bind in bind_mounts(service)]
+    if not binds:
+        return request
+    project = Project(request.images.directory, working_directory(session.environ), Path.home(), session.environ)
+    planner = _MountPlanner(client, request, project, await _fetch_deployed(client, binds, existing))
+    uploaded = []
+    notes = StackDiagnostics()  # not for --strict, since these mounts may work
+    for bind, decision in await planner.decide(binds):
+        if decision.upload:
+            uploaded.append(bind)
+        elif decision.error:
+            found.error(bind.node, bind.path, decision.error)
+        elif decision.warning:
+            notes.warn(bind.node, bind.path, decision.warning)
+    for warning in format_warnings(notes.warnings):
+        session.warn(f"Warning: {warning}")
+    builder = UploadBuilder(request.name, project, request.desired.services, found)
+    built = await asyncio.to_thread(builder.build, uploaded)
+    for bind, upload in built:
+        for warning in upload_warnings(bind, upload.files, is_new=not planner.is_uploaded(bind)):
+            found.warn(bind.node, bind.path, warning)
+    parts = {part.name: part for _, upload in built for part in upload.parts}
+    data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
+    services = [with_uploads(one, built) for one in request.desired.services]
+    return replace(request, desired=replace(request.desired, services=services), data=data)
+
+
+async def _fetch_deployed(
+    client: Client, binds: Sequence[BindMount], existing: Sequence[Service]
+) -> dict[str, Deployed]:
+    """Return the deployed state of the services with these mounts, by name. Tasks matter only with a bind mount."""
+    deployed = {one.name: Deployed(one) for one in existing}
+    found = {bind.service.spec.name: deployed.get(bind.service.spec.name, Deployed()) for bind in binds}
+    ids = tuple(one.service.id for one in found.values() if one.service and one.service.spec.task.container.mounts)
+    tasks = await client.tasks.list(TaskFilter(service_ids=ids)) if ids else []
+    return {
+        name: one._replace(tasks=[task for task in tasks if one.service and task.service_id == one.service.id])
+        for name, one in found.items()
+    }
+
+
+class _MountPlanner:
+    """Decides on each bind mount, and asks the nodes only about those that the deployed services do not settle."""
+
+    def __init__(
+        self, client: Client, request: DeployRequest, project: Project, deployed: Mapping[str, Deployed]
+    ) -> None:
+        self._client, self._request, self._project = client, request, project
+        self._deployed = deployed
+
+    def is_uploaded(self, bind: BindMount) -> bool:
+        name = archive_name(self._request.name, bind, self._project.display(bind.source))
+        return self._deployed[bind.service.spec.name].has_archive(name)
+
+    async def decide(self, binds: Sequence[BindMount]) -> list[tuple[BindMount, MountDecision]]:
+        settled = [(bind, self._settle(bind)) for bind in binds]
+        decisions = [(bind, decision) for bind, decision in settled if decision is not None]
+        if not (undecided := [bind for bind, decision in settled if decision is None]):
+            return decisions
+        client = self._client
+        if (await client.cluster.get()).cluster.feature_level < features.PROJECT_FILES:
+            return decisions + [(bind, self._on_older_swarm(bind)) for bind in undecided]
+        nodes = await client.nodes.list()
+        locations = await client.host_paths.locate(self._request.name, {bind.source for bind in undecided})
+        for bind in undecided:
+            if self._is_in_project(bind):
+                decision = decide_project_path(bind, self._deployed[bind.service.spec.name], nodes, locations)
+            else:
+                may_appear = self._request.detach or any(_may_create(other, bind) for other in binds)
+                decision = decide_host_path(bind, nodes, locations, may_appear=may_appear)
+            decisions.append((bind, decision))
+        return decisions
+
+    def _settle(self, bind: BindMount) -> MountDecision | None:
+        deployed = self._deployed[bind.service.spec.name]
+        if not self._is_in_project(bind):
+            return MountDecision() if deployed.binds(bind.source) else None
+        if deployed.has_run_with(bind.source):
+            return MountDecision()
+        return MountDecision(upload=True) if bind.relative_source and self.is_uploaded(bind) else None
+
+    def _is_in_project(self, bind: BindMount) -> bool:
+        return bool(bind.relative_source) or self._project.contains(PurePosixPath(bind.source))
+
+    def _on_older_swarm(self, bind: BindMount) -> MountDecision:
+        is_on_node = self._client.has_node and self._client.remote is None
+        if is_on_node or not self._is_in_project(bind):
+            return MountDecision()
+        return MountDecision(
+            warning=f"is not sent, so the nodes need {bind.source}: sending files needs `swarmpy swarm upgrade`"
+        )
+
+
+def _may_create(writer: BindMount, bind: BindMount) -> bool:
+    is_above = PurePosixPath(writer.source) in PurePosixPath(bind.source).parents
+    return is_above and not writer.mount.read_only and writer.service.short != bind.service.short

@@ -1,0 +1,129 @@
+"""A project's files reach real nodes that lack them, from a deployer on the user port."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import shlex
+import subprocess
+
+import pytest
+import pytest_asyncio
+
+from scripts.cluster.node import PROGRAM
+from scripts.cluster.polling import until
+from tests.support.builders import commit_all
+from tests.support.overlay_swarm import IMAGE, OverlaySwarm
+from tests.support.projects import write_files
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "ip", "nft"),
+]
+
+USER_PORT = 2376
+COMPOSE = f"""
+services:
+  web:
+    image: {IMAGE}
+    user: "1000"
+    command: /app/run.sh
+    stop_signal: SIGKILL
+    network_mode: none
+    deploy: {{update_config: {{monitor: 1ms}}, rollback_config: {{monitor: 1ms}}}}
+    x-swarmpy: {{before_update: {{command: cat /app/version}}}}
+    volumes:
+      - .:/app
+      - /app/node_modules
+      - ./key:/app/conf/key
+      - ./empty:/etc/empty:ro
+      - ./site:/tmp:ro
+"""
+FILES = {
+    "compose.yaml": COMPOSE,
+    ".gitignore": "key\nsite\nignored\n",
+    "run.sh": "#!/bin/sh\nexec sleep 1000\n",
+    "version": "1",
+    "big": random.Random(0).randbytes(1_200_000),
+    "a dir/é.txt": "accent",
+    "key": "private",
+    "empty": "",
+    "ignored": "x",
+    "site/index.html": "built",
+}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def swarm():
+    async with OverlaySwarm(2) as running:
+        await running.manager.cli("swarm", "update", f"--user-port={USER_PORT}")
+        await until(lambda: USER_PORT in running.manager.listening_ports(), what="the user port is open")
+        yield running
+
+
+async def laptop(swarm, tmp_path, *role):
+    """Return a function that runs a command where `tmp_path / "files"` is at a path that the nodes do not have."""
+    token = await swarm.manager.cli("token", "create", *role, f"dev-{tmp_path.name[-8:]}")
+    environ = {**os.environ, "SWARMPY_HOST": swarm.manager.address, "SWARMPY_TOKEN": token.out.strip()}
+    (tmp_path / "laptop").mkdir()
+    script = "mount -t tmpfs none laptop && mkdir laptop/shop && mount --bind files laptop/shop && cd laptop/shop"
+
+    async def run(line, status=0):
+        words = (*swarm.manager.location.nsenter, "unshare", "--mount", "sh", "-c", f'{script} && exec "$@"', "-")
+        command = (*words, str(PROGRAM), *shlex.split(line))
+        options = {"cwd": tmp_path, "env": environ, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        done = await asyncio.to_thread(subprocess.run, command, text=True, timeout=60, check=False, **options)
+        assert done.returncode == status, done.stdout
+        return done.stdout
+
+    return run
+
+
+async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
+    files = write_files(tmp_path / "files", FILES)
+    (files / "run.sh").chmod(0o755)
+    (files / "key").chmod(0o600)
+    (files / "link").symlink_to("a dir/é.txt")
+    commit_all(files)
+    run, deploy = await laptop(swarm, tmp_path, "--role=deployer", "--stack=shop"), "stack deploy -c compose.yaml shop"
+
+    async def in_task(script):
+        (task,) = await swarm.running("shop_web", 1)
+        done = swarm.run_in(task, "sh", "-c", script)
+        return done.stdout + done.stderr
+
+    assert "Sent . (8 tracked files), ./key, ./empty and ./site (1 file)" in await run(deploy)
+    assert await in_task("cat /app/link /app/conf/key /etc/empty /tmp/*") == "accentprivatebuilt"
+    assert await in_task("stat -c '%u %a %s' /app/conf/key /app/big") == "1000 600 7\n0 644 1200000\n"
+    assert "Read-only file system" in await in_task("touch /app/new")
+    assert await in_task("touch /app/node_modules/new; test -e /app/ignored -o -e /app/.git || echo ok") == "ok\n"
+    assert "Sent" not in await run(deploy)
+    assert len(await swarm.client.services.history("shop_web")) == 1
+
+    (files / "version").write_text("2")
+    assert "Sent . (8 tracked files) in" in await run(f"{deploy} --prune")
+    assert await in_task("cat /app/version") == "2"
+    await run("stack rollback shop")
+    assert await in_task("cat /app/version") == "1"
+    assert (await run("service run shop_web cat /app/version")).endswith("1")
+
+    await run("stack rm shop")
+    assert await swarm.client.secrets.list() == []
+
+
+async def test_the_nodes_are_asked_for_paths(swarm, tmp_path):
+    shared = write_files(tmp_path / "shared", {"data/state": "kept"})
+    service = f"{{image: '{IMAGE}', network_mode: none, stop_signal: SIGKILL, command: sleep 1000, volumes: [%s]}}"
+    (shared / "compose.yaml").write_text("services: {db: %s}" % service % "./data:/data")  # noqa: UP031  # YAML has braces
+    write_files(tmp_path / "files", {"compose.yaml": "services: {db: %s}" % service % "./pg:/a, /no/such:/b"})  # noqa: UP031
+    run = await laptop(swarm, tmp_path, "--role=admin")
+
+    refused = await run("stack deploy -c compose.yaml wiki", status=1)
+    assert "write `- pg:/a`" in refused and "no node has /no/such" in refused
+    await run(f"stack deploy -d -c {shared}/compose.yaml wiki")
+    (task,) = await swarm.running("wiki_db", 1)
+    assert swarm.run_in(task, "mv", "/data/state", "/data/moved").returncode == 0
+    assert (shared / "data/moved").read_text() == "kept"
