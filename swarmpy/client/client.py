@@ -240,6 +240,9 @@ class Client:
         tail: int | None = None,
         last: int | None = None,
         follow: bool = False,
+        before: int = 0,
+        after: int = 0,
+        stderr_only: bool = False,
     ) -> AsyncGenerator[LogBatch]:
         """Yield the logs of a service, a task or a stack from all nodes, in time order. It may have been removed.
 
@@ -250,7 +253,9 @@ class Client:
             tail: how many of each task's last matching lines to return; None for all. A service's removed tasks on one
                 node count as one task.
             last: how many of the whole result's last lines to return, at most 10,000; None for all.
-            follow: continue with new lines, as they arrive.
+            follow: continue with new lines as they arrive, until the service or stack is removed, or the task stops.
+            before, after: how many lines of the same task to return around each match of `grep`, at most 1,000.
+            stderr_only: match only lines of standard error.
 
         Raises:
             SwarmError: NOT_FOUND if it neither exists nor has logs; INVALID_ARGUMENT if `grep` is invalid.
@@ -259,7 +264,18 @@ class Client:
         from swarmpy.client.log_search import search_logs
 
         request = logs_pb2.SearchLogsRequest(
-            ref=ref, stack=stack, grep=grep, since=since, until=until, tail=tail, last=last, follow=follow
+            ref=ref,
+            stack=stack,
+            grep=grep,
+            since=since,
+            until=until,
+            tail=tail,
+            last=last,
+            follow=follow,
+            stderr_only=stderr_only,
+            before=before,
+            after=after,
+            context_since=since,
         )
         return search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request)
 

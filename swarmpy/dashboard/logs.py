@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
@@ -9,15 +10,19 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, Self
 
 import click
+from msgspec.structs import replace
 
 from swarmpy.cli.flags.times import parse_time_flag
 from swarmpy.client import LogBatch, LogLine, SwarmError
 from swarmpy.dashboard.ansi import Span, mark, parse_spans
+from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.errors import invalid
 from swarmpy.model.pattern import parse_pattern
 
 BACKLOG_LINES: Final = 2000
+EARLIER_LINES: Final = 500
+"""How many lines precede the moment that a page is about."""
 MAX_LINE_BYTES: Final = 16 * 1024
 MAX_LINES_PER_S: Final = 2000
 """Faster new output would make the page unresponsive, so the stream falls behind instead."""
@@ -27,13 +32,19 @@ _METACHARACTER: Final = re.compile(r"[\\.+*?()|\[\]{}^$]")
 
 
 class LogRequest(NamedTuple):
-    """A search in the logs of a service or a task (`ref`), or else of a stack. Times are as for `--since`."""
+    """A search in the logs of a service or a task (`ref`), or else of a stack. Times are as for `--since`.
+
+    With `at`, the page shows the lines around that time, instead of the last ones. It marks the matches of `highlight`.
+    """
 
     ref: str
     stack: str
     grep: str
     since: str
     until: str
+    stderr_only: bool = False
+    at: str = ""
+    highlight: str = ""
 
     @classmethod
     def from_parameters(cls, parameters: Mapping[str, str]) -> Self:
@@ -41,24 +52,37 @@ class LogRequest(NamedTuple):
         ref, text = parameters.get("task") or parameters.get("service", ""), parameters.get("q", "").strip()
         grep = text if parameters.get("regex") or not text else "(?i)" + _METACHARACTER.sub(r"\\\g<0>", text)
         stack = "" if ref else parameters.get("stack", "")
-        return cls(ref, stack, grep, parameters.get("since", ""), parameters.get("until", ""))
+        since, until, at, highlight = (parameters.get(name, "") for name in ("since", "until", "at", "highlight"))
+        return cls(ref, stack, grep, since, until, bool(parameters.get("stderr")), at, grep or highlight)
 
-    def search(self, state: ClusterState, *, last: int | None, follow: bool) -> AsyncGenerator[LogBatch]:
-        """Start the search. Raises INVALID_ARGUMENT for a bad pattern or time range."""
+    def period(self, now: float) -> tuple[float, float, float]:
+        """Return `since`, `until` and `at`, each 0 if unset. Raises INVALID_ARGUMENT for a bad pattern or time."""
         try:
-            parse_pattern(self.grep)
+            parse_pattern(self.highlight)
         except ValueError as error:
             raise invalid(f"the search text {error}") from None
-        now = state.clock.now()
         try:
-            since = parse_time_flag("since", self.since or "0", now)
-            until = parse_time_flag("until", self.until or "0", now)
+            since, until, at = (
+                parse_time_flag(name, getattr(self, name) or "0", now) for name in ("since", "until", "at")
+            )
         except click.UsageError as error:
             raise invalid(error.message) from None
         if 0 < until <= since:
             raise invalid("the time range ends before it starts")
+        return since, until, at if since < at <= (until or math.inf) else 0.0
+
+    def search(
+        self, state: ClusterState, since: float, until: float, *, last: int | None = None, follow: bool = False
+    ) -> AsyncGenerator[LogBatch]:
         return state.client.search_logs(
-            self.ref, stack=self.stack, grep=self.grep, since=since, until=until, last=last, follow=follow
+            self.ref,
+            stack=self.stack,
+            grep=self.grep,
+            stderr_only=self.stderr_only,
+            since=since,
+            until=until,
+            last=last,
+            follow=follow,
         )
 
 
@@ -85,39 +109,83 @@ def format_lines(lines: Iterable[LogLine], grep: str) -> list[dict[str, Any]]:
     return formatted
 
 
+def _message(batch: LogBatch, request: LogRequest) -> dict[str, Any]:
+    """Return a batch for the page. Each result of a search links to the lines of its task around it."""
+    lines = format_lines(batch.lines, request.highlight)
+    if request.grep or request.stderr_only:
+        for shown, line in zip(lines, batch.lines, strict=True):
+            shown["context"] = logs_link(
+                service=line.service, task=line.task_id, at=repr(line.at), highlight=request.grep
+            )
+    return {"lines": lines, "notices": _notices(batch)}
+
+
+async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[dict[str, Any]]:
+    """Yield the last lines, or those around `at`. Continue with new ones, unless the range or the page ends first."""
+    since, until, at = request.period(state.clock.now())
+    earlier_lines = stored_lines = 0
+    if at:
+        async with aclosing(request.search(state, since, math.nextafter(at, 0), last=EARLIER_LINES)) as batches:
+            async for batch in batches:
+                earlier_lines += len(batch.lines)
+                yield _message(batch, request)
+    search = request.search(state, at or since, until, last=None if at else BACKLOG_LINES, follow=not until)
+    async with aclosing(search) as batches:
+        async for batch in batches:
+            if at and len(batch.lines) > (room := BACKLOG_LINES - stored_lines):
+                shown = _message(replace(batch, lines=batch.lines[:room]), request)
+                yield shown | {"complete": True, "older": earlier_lines >= EARLIER_LINES, "later": True}
+                return
+            stored_lines += len(batch.lines)
+            if batch.caught_up:
+                has_older = earlier_lines >= EARLIER_LINES if at else stored_lines >= BACKLOG_LINES
+                yield _message(batch, request) | {"complete": True, "older": has_older}
+                break
+            yield _message(batch, request)
+        async for batch in batches:
+            yield _message(batch, request)
+            await state.clock.sleep(len(batch.lines) / MAX_LINES_PER_S)
+
+
 async def stream_logs(
     state: ClusterState, request: LogRequest, send: Callable[[dict[str, Any]], Awaitable[None]]
 ) -> None:
-    """Send the last lines and then, unless the range has an end, new ones. A retry replaces the page's lines."""
+    """Send a page its lines. They are replaced after a retry, and when a removed service or stack is created again."""
     await send({"logs": {"clear": True}})
     is_retry = False
     while True:
-        stored_lines, is_caught_up = 0, False
+        is_following = not request.until
         try:
-            async with aclosing(request.search(state, last=BACKLOG_LINES, follow=not request.until)) as batches:
-                async for batch in batches:
-                    lines = format_lines(batch.lines, request.grep)
-                    stored_lines += len(lines)
-                    message = {"clear": is_retry, "lines": lines, "notices": _notices(batch)}
-                    if batch.caught_up:
-                        message |= {"complete": True, "older": stored_lines >= BACKLOG_LINES}
-                    await send({"logs": message})
-                    await state.clock.sleep(len(lines) / MAX_LINES_PER_S if is_caught_up else 0)
-                    is_retry, is_caught_up = False, is_caught_up or batch.caught_up
-            return
+            async with aclosing(_messages(state, request)) as messages:
+                async for message in messages:
+                    await send({"logs": {"clear": is_retry, **message}})
+                    is_retry, is_following = False, is_following and "later" not in message
         except SwarmError as error:
             notice = f"cannot read the logs{', retrying' if error.retryable else ''}: {error.message}"
             await send({"logs": {"notices": [notice], "failed": True}})
             if not error.retryable:
                 return
+            await state.clock.sleep(RETRY_PAUSE_S)
+        else:
+            if not is_following:
+                return
+            await _until_created(state, request)
         is_retry = True
+
+
+async def _until_created(state: ClusterState, request: LogRequest) -> None:
+    while True:
         await state.clock.sleep(RETRY_PAUSE_S)
+        services = state.mirror.services.values()
+        if any(one.stack == request.stack if request.stack else one.name == request.ref for one in services):
+            return
 
 
 async def log_file(state: ClusterState, request: LogRequest) -> AsyncGenerator[bytes]:
     """Yield all matching lines as they were written, each after its time and source. What is missing is noted."""
     try:
-        async with aclosing(request.search(state, last=None, follow=False)) as batches:
+        since, until, _ = request.period(state.clock.now())
+        async with aclosing(request.search(state, since, until)) as batches:
             async for batch in batches:
                 notes = (f"swarmpy: warning: {warning}\n".encode() for warning in _notices(batch))
                 yield b"".join((*map(_file_line, batch.lines), *notes))

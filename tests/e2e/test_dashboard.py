@@ -181,6 +181,11 @@ async def test_logs_follow_search_and_outlive_their_service(site, page, tmp_path
     with log.open("a") as file:
         file.write("cherry\npineapple\n")
     await expect(lines).to_have_text(["apple", "pineapple"])
+    await page.get_by_role("link", name="Context").last.click()
+    await expect(lines).to_have_text(["apple", "banana", "cherry", "pineapple"])
+    await expect(page.locator("#log .at-moment")).to_contain_text("pineapple")
+    await page.get_by_label("Only stderr").check()
+    await expect(lines).to_have_count(0)
 
     await site.client.services.remove("logger")
     await page.goto(f"{site.url}/logs?service=logger&q=an")

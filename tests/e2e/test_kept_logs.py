@@ -113,6 +113,21 @@ async def test_search_does_not_silently_find_less_than_was_asked_for(swarm):
     assert "words keeps no logs on its nodes" in (await swarm.manager.cli(*logs, "words")).err
 
 
+async def test_follow_shows_context_up_to_the_last_words_and_ends_with_the_service(swarm):
+    text = "trap 'echo bye; echo Traceback; exit' TERM; seq 3; echo Traceback; seq 4 6; sleep 1000 & wait"
+    await swarm.create(script("failing", text))
+    await wait_for_lines(swarm, "failing", 7)
+    lines = []
+    async with asyncio.timeout(30):
+        async for batch in swarm.client.search_logs("failing", grep="Traceback", before=2, after=1, follow=True):
+            lines += [("--" * line.starts_group) + line.data.decode() for line in batch.lines]
+            if batch.caught_up:
+                await swarm.client.services.remove("failing")
+    assert lines == ["--2", "3", "Traceback", "4", "--6", "bye", "Traceback"]
+    found = await swarm.manager.cli("service", "logs", "--raw", "--grep", "Traceback", "-C1", "-A0", "-f", "failing")
+    assert (found.out, "failing was removed" in found.err) == ("3\nTraceback\n--\nbye\nTraceback\n", True)
+
+
 async def test_name_of_a_removed_service_wins_over_an_id_that_starts_with_it(swarm):
     prefix = (await swarm.create(script("other", "echo of other; exec sleep 1000")))[:5]
     await wait_for_lines(swarm, prefix, 1)

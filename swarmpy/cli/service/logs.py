@@ -19,12 +19,20 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import short_id
+from swarmpy.model.logs.search import MAX_CONTEXT_LINES
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, LogBatch, LogLine
 
+_GROUP_SEPARATOR: Final = b"--\n"
+
+
+def _context_option(short: str, name: str, help_text: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    return click.option(short, name, type=click.IntRange(0, MAX_CONTEXT_LINES), metavar="NUMBER", help=help_text)
+
+
 _OPTIONS: Final = (
-    click.option("-f", "--follow", is_flag=True, help="Follow the log output."),
+    click.option("-f", "--follow", is_flag=True, help="Follow the log output, until the service or stack is removed."),
     click.option(
         "--grep",
         "patterns",
@@ -32,6 +40,9 @@ _OPTIONS: Final = (
         metavar="PATTERN",
         help="Show only lines that match an RE2 regular expression; (?i) ignores case. May be repeated.",
     ),
+    _context_option("-A", "--after-context", "Show this many lines of the task after each match."),
+    _context_option("-B", "--before-context", "Show this many lines of the task before each match."),
+    _context_option("-C", "--context-lines", "Show this many lines of the task before and after each match."),
     click.option(
         "-n",
         "--tail",
@@ -118,6 +129,9 @@ def _show_logs(
     *,
     follow: bool,
     patterns: Sequence[str],
+    after_context: int | None,
+    before_context: int | None,
+    context_lines: int | None,
     tail: str,
     since: str,
     until: str,
@@ -128,6 +142,9 @@ def _show_logs(
         raise usage_error(f'invalid argument "{tail}" for "--tail": use a number or "all"')
     if not grep.isascii() and grep != grep.encode(errors="replace").decode():
         raise usage_error('invalid argument for "--grep": the pattern must be UTF-8')
+    before, after = ((context_lines or 0) if count is None else count for count in (before_context, after_context))
+    if (before or after) and not grep:
+        raise usage_error('"-A", "-B" and "-C" show the lines around a match: add "--grep PATTERN"')
     extent: dict[str, Any] = {
         "follow": follow,
         "tail": None if tail == "all" else int(tail),
@@ -140,7 +157,8 @@ def _show_logs(
     async def work(client: Client) -> None:
         prefix_format = _PrefixFormat(**flags)
         try:
-            await _print(session, client.search_logs(ref, stack=stack, grep=grep, **extent), prefix_format)
+            found = client.search_logs(ref, stack=stack, grep=grep, before=before, after=after, **extent)
+            await _print(session, found, prefix_format)
         except SwarmError as error:
             if error.code is not Code.NOT_SUPPORTED:
                 raise
@@ -157,6 +175,8 @@ async def _print(session: Session, batches: AsyncGenerator[LogBatch], prefix_for
     async with aclosing(batches):
         async for batch in batches:
             for line in batch.lines:
+                if line.starts_group and prefixes:
+                    output.put("", "", _GROUP_SEPARATOR, stderr=line.stderr)
                 if (prefix := prefixes.get(line.task_id)) is None:
                     prefix = prefixes[line.task_id] = prefix_format.of_task(line)
                 if prefix_format.timestamps:

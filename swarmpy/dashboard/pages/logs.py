@@ -12,7 +12,7 @@ from swarmpy.model.service import Service
 
 MAX_TASK_CHOICES: Final = 200
 RANGES: Final = ("15m", "1h", "6h", "1d", "7d")
-_SEARCH_PARAMETERS: Final = ("q", "regex", "since", "until", "at")
+_SEARCH_PARAMETERS: Final = ("q", "regex", "stderr", "since", "until", "at")
 
 
 def log_page(view: PageContext, service: Service | None = None) -> Page:
@@ -52,4 +52,5 @@ def _command(request: LogRequest) -> str:
     words = [word for flag, value in options.items() if value for word in (flag, value)]
     follow = () if request.until else ("--follow",)
     noun = "service" if request.ref else "stack"
-    return shlex.join(("swarmpy", noun, "logs", *follow, *words, request.ref or request.stack))
+    command = shlex.join(("swarmpy", noun, "logs", *follow, *words, request.ref or request.stack))
+    return f"{command} >/dev/null" if request.stderr_only else command

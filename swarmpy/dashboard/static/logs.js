@@ -23,7 +23,7 @@ function parameter(name) {
 }
 
 /** Show a message of the server's log stream. `complete` comes after the last stored line. */
-export function showLogs({ lines = [], notices: added = [], clear, complete, older, failed }) {
+export function showLogs({ lines = [], notices: added = [], clear, complete, older, later, failed }) {
   const log = document.getElementById("log");
   if (!log) return;
   if (clear) reset(log);
@@ -31,14 +31,14 @@ export function showLogs({ lines = [], notices: added = [], clear, complete, old
   if (clear || added.length) showNotices();
   pending = pending.concat(lines).slice(-MAX_LINES);
   if (failed) log.dataset.empty = "";
-  if (complete) showStoredLines(log, older);
+  if (complete) showStoredLines(log, older, later);
   else requestAnimationFrame(draw);
 }
 
 function reset(log) {
   log.replaceChildren();
   log.dataset.empty = "Searching…";
-  document.getElementById("log-older").hidden = true;
+  for (const link of document.querySelectorAll(".log-older")) link.hidden = true;
   document.getElementById("follow").checked = true;
   notices.clear();
   sourceWidth = 0;
@@ -51,10 +51,11 @@ function showNotices() {
   document.getElementById("log-notices").replaceChildren(...shown.map((text) => element("p", "log-notice", text)));
 }
 
-function showStoredLines(log, hasOlder) {
+function showStoredLines(log, hasOlder, hasLater) {
   draw();
   log.dataset.empty = parameter("until") ? "No lines match in this time range." : "No lines yet. New ones appear as they are written.";
   if (hasOlder) linkToOlder(times.get(log.firstChild), times.get(log.lastChild));
+  if (hasLater) linkToLater(times.get(log.lastChild));
   markMoment(log, Number(parameter("at")));
 }
 
@@ -62,19 +63,29 @@ function showStoredLines(log, hasOlder) {
 function linkToOlder(first, last) {
   const isOneBurst = last - first < SAME_TIME_S;
   const url = new URL(location);
+  url.searchParams.delete("at");
   url.searchParams.set("until", first + (isOneBurst ? -SAME_TIME_S : SAME_TIME_S));
   const textContent = isOneBurst
     ? "More lines were written at this instant, and only the download has them. Show the lines before it"
-    : "These are only the last lines. Show earlier ones";
+    : parameter("at") ? "Show earlier lines" : "These are only the last lines. Show earlier ones";
   Object.assign(document.getElementById("log-older"), { href: url, textContent, hidden: false });
 }
 
-/** Draw a line at the moment that a timeline's entry links to, and scroll to it. */
+function linkToLater(last) {
+  const url = new URL(location);
+  url.searchParams.set("at", last + SAME_TIME_S);
+  Object.assign(document.getElementById("log-later"), { href: url, hidden: false });
+}
+
+/** Mark the line that a search result links to, or else the moment between two lines, and scroll to it. */
 function markMoment(log, at) {
-  const row = at && [...log.children].findLast((one) => times.get(one) <= at);
-  const marked = row || (at && log.firstChild);
-  if (!marked) return;
-  marked.classList.add(row ? "before-moment" : "after-moment");
+  if (!at || !log.firstChild) return;
+  const rows = [...log.children];
+  const written = rows.filter((row) => times.get(row) === at);
+  const line = written.find((row) => row.querySelector(".found")) ?? written[0];
+  const earlier = rows.findLast((row) => times.get(row) < at);
+  const marked = line ?? earlier ?? log.firstChild;
+  marked.classList.add(line ? "at-moment" : earlier ? "before-moment" : "after-moment");
   document.getElementById("follow").checked = false;
   log.scrollTop = marked.offsetTop - log.clientHeight / 2;
 }
@@ -112,6 +123,10 @@ function lineElement(line) {
   const spans = line.spans.map(([text, classes]) => (classes ? element("span", classes, text) : text));
   const time = element("time", "", clock.format(line.at * 1000));
   const row = element("div", line.stderr ? "stderr" : "", time, source, element("span", "", ...spans));
+  if (line.context) {
+    const title = "Show this task's lines before and after this one";
+    source.after(Object.assign(element("a", "context", "Context"), { href: line.context, title }));
+  }
   times.set(row, line.at);
   return row;
 }
@@ -140,6 +155,8 @@ document.addEventListener("change", ({ target }) => target.id === "follow" && fo
 
 // A notice, or a phone that is turned, changes how many lines fit.
 for (const log of document.querySelectorAll("#log")) new ResizeObserver(followToEnd).observe(log);
+
+for (const zone of document.querySelectorAll("#log-zone")) zone.textContent = clock.resolvedOptions().timeZone;
 
 // URLs have Unix times, so that they mean the same in every time zone.
 for (const input of document.querySelectorAll("#log-range input")) {

@@ -1,5 +1,6 @@
 """The log page's stream and download, terminal colors, and the timeline that links to logs."""
 
+import math
 import re
 from html import unescape
 
@@ -10,7 +11,8 @@ from hypothesis import strategies as st
 from swarmpy.client import Code, LogBatch, LogLine, SwarmError
 from swarmpy.client.log_lines import MissingNode
 from swarmpy.dashboard.ansi import MAX_SEQUENCES, parse_spans
-from swarmpy.dashboard.logs import BACKLOG_LINES, MAX_LINE_BYTES, LogRequest, format_lines
+from swarmpy.dashboard.logs import BACKLOG_LINES, EARLIER_LINES, MAX_LINE_BYTES, LogRequest, format_lines
+from swarmpy.dashboard.time_zones import COOKIE, parse_zone
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.history import HistoryEntry
 from swarmpy.model.issues import ClusterIssue
@@ -95,6 +97,23 @@ async def test_stream_names_silent_nodes_and_restarts_only_for_another_search():
     ]
 
 
+async def test_result_links_to_the_lines_around_it():
+    client, searches = searching(
+        LogBatch((line(b"apple"),) * BACKLOG_LINES), LogBatch((line(b"pear"),), caught_up=True)
+    )
+    async with dashboard(client) as (http, origin, _), http.ws_connect("/live", origin=origin) as socket:
+        await socket.send_str("/logs?stack=shop&q=pear&stderr=1")
+        (found,) = (await receive(socket, "complete"))["lines"]
+        await socket.send_str(found["context"])
+        logs = await receive(socket, "complete")
+    assert (logs["lines"], logs["older"], logs["later"]) == ([], True, True)
+    assert searches[0]["stderr_only"]
+    assert searches[1:] == [
+        {"ref": "t1", "until": math.nextafter(1, 0), "last": EARLIER_LINES},
+        {"ref": "t1", "since": 1, "follow": True},
+    ]
+
+
 async def test_bad_search_is_explained():
     client, searches = searching()
     async with dashboard(client) as (http, origin, _), http.ws_connect("/live", origin=origin) as socket:
@@ -147,3 +166,31 @@ async def test_timeline_merges_its_sources_and_links_to_logs():
     assert "/logs?service=web&task=t2&until=2060&at=2000.000" in html
     assert "/logs?service=web&since=3700&until=4060&at=4000.000" in html
     assert "commit 1a2b3c4-dirty" in html
+
+
+async def timeline(*events, **cookies):
+    client = FakeClient(Service("s1", ServiceSpec(name="web")))
+    client.recent_events = returning((events, 1))
+    async with dashboard(client) as (http, _, _):
+        http.cookie_jar.update_cookies(cookies)
+        async with http.get("/services/web?tab=timeline") as response:
+            return unescape(await response.text())
+
+
+async def test_timeline_links_to_the_output_of_a_before_update_command():
+    html = await timeline(NodeEvent("service", "hook: failed", "s1", 10.0, {"task": "t1"}))
+    assert "/logs?service=web.before-update&task=t1&at=10.000" in html
+
+
+@pytest.mark.parametrize(
+    ("cookie", "time", "name"), [("UTC:0", "00:00:10", "UTC"), ("Mars/Base:330", "05:30:10", "UTC+05:30")]
+)
+async def test_times_are_in_the_zone_of_the_browser(cookie, time, name):
+    html = await timeline(NodeEvent("service", "hook: failed", "s1", 10.0, {}), **{COOKIE: cookie})
+    assert f"Jan 01 {time}<" in html
+    assert f"Times in {name}<" in html
+
+
+@pytest.mark.parametrize("cookie", ["", "UTC", "../etc/passwd:0", "UTC:99999"])
+def test_malformed_zone_is_ignored(cookie):
+    assert parse_zone(cookie) is None
