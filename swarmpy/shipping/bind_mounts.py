@@ -65,7 +65,7 @@ class BindMount:
     @property
     def relative_source(self) -> str:
         """The source as it is written, if that is a relative path."""
-        return self.node.relative_path
+        return node_at(self.node, "source").relative_path
 
     @property
     def hidden(self) -> frozenset[str]:

@@ -126,11 +126,13 @@ def _absolute_build(node: YamlNode, absolute: PathTransform) -> YamlNode:
 def _absolute_volume(node: YamlNode, absolute: PathTransform) -> YamlNode:
     if isinstance(node.value, dict):
         is_bind = "type" in node.value and node.value["type"].value == "bind"
-        changed = _map_string_or_key(node, "source", absolute) if is_bind else node
-        source = str(node.value.get("source", node).value)
-    else:
-        changed = _map_string(node, lambda text: _absolute_source(text, absolute))
-        source = str(node.value).partition(":")[0]
+        return _map_keys(node, {"source": lambda one: _map_bind_source(one, absolute)}) if is_bind else node
+    return _map_bind_source(node, lambda text: _absolute_source(text, absolute))
+
+
+def _map_bind_source(node: YamlNode, transform: PathTransform) -> YamlNode:
+    """Transform a string that starts with the source of a mount, and note how a relative source was written."""
+    changed, source = _map_string(node, transform), str(node.value).partition(":")[0]
     return changed if changed == node or source.startswith(("/", "~")) else replace(changed, relative_path=source)
 
 
