@@ -41,8 +41,9 @@ from swarmpy.stack.dependencies import convert_to_jobs, validate_dependencies
 from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.stack.files.tree import YamlNode
 from swarmpy.stack.key_paths import node_at
-from swarmpy.stack.networks import StackNetwork, check_bridge_networks, parse_attachments, parse_networks, used_networks
+from swarmpy.stack.networks import StackNetwork, parse_attachments, parse_networks, span_bridge_networks, used_networks
 from swarmpy.stack.order import StackService
+from swarmpy.stack.references import reject_volumes_from, with_link_aliases
 from swarmpy.stack.schema import check_schema, is_bare_service
 from swarmpy.stack.service.container import (
     StackConversionContext,
@@ -115,7 +116,8 @@ def convert(
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
     """
     check_stack_name(stack)
-    diagnostics = StackDiagnostics(chain(found, check_schema(document), unquoted_number_warnings(document)))
+    found = chain(found, check_schema(document), unquoted_number_warnings(document))
+    diagnostics = StackDiagnostics(found, is_for_swarm=_is_for_swarm(document))
     diagnostics.raise_if_structural()
     services = child_mapping(document.mapping, "services")
     _check_not_empty(document, diagnostics)
@@ -132,15 +134,16 @@ def convert(
         shell=environ if shell is None else shell,
     )
     converted = [_convert_service(name, node, context, diagnostics) for name, node in services.items()]
-    converted = validate_dependencies(converted, services, diagnostics)
+    converted = validate_dependencies(with_link_aliases(converted, services, diagnostics), services, diagnostics)
     specs = {one.short: one.spec for one in converted}
     check_port_conflicts(specs, services, diagnostics)
     check_route_conflicts(specs, services, diagnostics)
-    check_bridge_networks(document, networks, specs.values(), diagnostics)
+    reject_volumes_from(services, diagnostics)
     if strict:
         diagnostics.make_strict()
     diagnostics.raise_if_any()
-    attached_networks = used_networks(networks.values(), (s.spec.task.networks for s in converted))
+    spanning = span_bridge_networks(networks.values(), specs.values())
+    attached_networks = used_networks(spanning, (s.spec.task.networks for s in converted))
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
     required_data, remarks = _required_data(data, specs.values()), format_warnings(diagnostics.warnings)
     return ConvertedStack(
@@ -151,6 +154,13 @@ def convert(
 def check_stack_name(stack: str) -> None:
     if not _STACK_NAME.fullmatch(stack) or len(stack) > 63:
         raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63')
+
+
+def _is_for_swarm(document: YamlNode) -> bool:
+    """Return whether a service has `deploy`, as in most files for Docker Swarm. The document may be malformed."""
+    services = node_at(document, "services").value
+    members = (one.value for one in services.values()) if isinstance(services, dict) else ()
+    return any(isinstance(keys, dict) and "deploy" in keys for keys in members)
 
 
 def _check_not_empty(document: YamlNode, diagnostics: StackDiagnostics) -> None:

@@ -34,7 +34,7 @@ def convert_to_jobs(services: Mapping[str, YamlNode], diagnostics: StackDiagnost
                 f"is run as a job because {name} waits for it to complete: add `deploy: {{mode: replicated-job}}` to "
                 "make that explicit"
             )
-            diagnostics.warn(job, f"services.{dependency}", message)
+            diagnostics.warn_swarm_users(job, f"services.{dependency}", message)
     return found
 
 

@@ -71,9 +71,14 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
 
 
 class StackDiagnostics:
-    """Collects stack file errors and warnings. Invalid values read as None until the errors are raised."""
+    """Collects stack file errors and warnings. Invalid values read as None until the errors are raised.
 
-    def __init__(self, found: Iterable[StackDiagnostic] = ()) -> None:
+    Args:
+        is_for_swarm: whether the file was written for Docker Swarm rather than for `docker compose up`.
+    """
+
+    def __init__(self, found: Iterable[StackDiagnostic] = (), *, is_for_swarm: bool = False) -> None:
+        self._is_for_swarm = is_for_swarm
         self._found: list[StackDiagnostic] = []
         self._errors: list[StackDiagnostic] = []
         self._unset: dict[tuple[str, int], dict[str, None]] = {}
@@ -96,6 +101,11 @@ class StackDiagnostics:
     def warn(self, node: YamlNode, path: str, message: str) -> None:
         """Record a warning. `message` is printed directly after the key path."""
         self._found.append(StackDiagnostic(node.place, path, message, is_remark=True))
+
+    def warn_swarm_users(self, node: YamlNode, path: str, message: str) -> None:
+        """Warn that a key works as in Compose and not as in Docker Swarm, if the file was written for the latter."""
+        if self._is_for_swarm:
+            self.warn(node, path, message)
 
     @property
     def warnings(self) -> tuple[StackDiagnostic, ...]:

@@ -7,7 +7,6 @@ networks that they list, because they can also run on nodes without network supp
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -95,7 +94,7 @@ def parse_attachments(
             message = (
                 f"puts the service on {mode}; Docker ignores it, and puts the service on {DEFAULT} with the others"
             )
-            diagnostics.warn(keys["network_mode"], f"{path}.network_mode", message)
+            diagnostics.warn_swarm_users(keys["network_mode"], f"{path}.network_mode", message)
         return (NetworkAttachment(target=mode),)
     named = diagnostics.read(keys, "networks", path, _parse_aliases) or (
         {DEFAULT: ()} if runtime is Runtime.CONTAINER else {}
@@ -137,29 +136,19 @@ def used_networks(
     return [found[name] for name in sorted(found)]
 
 
-def check_bridge_networks(
-    document: YamlNode,
-    networks: Mapping[str, StackNetwork],
-    specs: Iterable[ServiceSpec],
-    diagnostics: StackDiagnostics,
-) -> None:
-    """Warn about bridge networks shared by several services: a bridge only connects tasks on the same node."""
-    members: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
-    for spec in specs:
-        for attachment in spec.task.networks:
-            members[attachment.target].append(spec)
-    node = document.mapping.get("networks")
-    for short, child in (node.mapping if node is not None else {}).items():
-        network = networks[short]
-        if network.spec is None or network.spec.driver is not NetworkDriver.BRIDGE:
-            continue
-        attached = members[network.name]
-        if len(attached) > 1 and not all(spec.mode.kind.is_global for spec in attached):
-            message = (
-                "creates a separate network on each node: services can only reach each other on it if they share a "
-                "node; remove it for a network that spans all nodes"
-            )
-            diagnostics.warn(node_at(child, "driver"), f"networks.{short}.driver", message)
+def span_bridge_networks(networks: Iterable[StackNetwork], specs: Iterable[ServiceSpec]) -> list[StackNetwork]:
+    """Return the networks with overlays in place of bridges, which would only connect the tasks of one node.
+
+    Compose files name `bridge` because it is the default on one machine. It is taken literally for a network of
+    global services, where each task has its peers on its own node.
+    """
+    spread = {one.target for spec in specs if not spec.mode.kind.is_global for one in spec.task.networks}
+    return [
+        replace(one, spec=msgspec.structs.replace(one.spec, driver=NetworkDriver.OVERLAY))
+        if one.spec is not None and one.spec.driver is NetworkDriver.BRIDGE and one.name in spread
+        else one
+        for one in networks
+    ]
 
 
 def _attachment(name: str, short: str, aliases: tuple[str, ...]) -> NetworkAttachment:

@@ -81,14 +81,12 @@ _WINDOWS: Final = IgnoredKey("it is for Windows containers")
 _OWN_ADDRESS: Final = IgnoredKey("each task is assigned its own address")
 _IGNORED_KEYS: Final[Keys] = {
     "annotations": IgnoredKey("only labels are kept"),
-    "attach": IgnoredKey("use `swarmpy service logs` to see task output"),
     "blkio_config": _NO_SUCH_LIMIT,
     "cgroup_parent": IgnoredKey("each task has its own cgroup"),
     "cgroupns_mode": IgnoredKey("use cgroup"),
     **dict.fromkeys(("cpu_count", "cpu_percent", "cpu_period", "cpu_quota", "cpu_rt_period", "cpu_rt_runtime"), _CPU),
     **dict.fromkeys(("cpu_shares", "cpuset"), _CPU),
     "credential_spec": _WINDOWS,
-    "develop": IgnoredKey("it is for `docker compose watch`"),
     "domainname": IgnoredKey("put the fully qualified name in hostname if the program needs it"),
     "external_links": IgnoredKey("services resolve each other by name on shared networks"),
     "isolation": _WINDOWS,
@@ -104,9 +102,6 @@ _REJECTED_KEYS: Final[Keys] = {
     "post_start": RejectedKey("is not supported, and the hook would not run: do its work in the command"),
     "pre_stop": RejectedKey("is not supported, and the hook would not run: do its work when the stop signal arrives"),
     "provider": RejectedKey("is not supported, and nothing would run: a service needs an image"),
-    "volumes_from": RejectedKey(
-        "is not supported, and the data would be missing: list the volumes in both services, and keep them on one node"
-    ),
 }
 _MOUNT: Final[Keys] = {
     **dict.fromkeys(("type", "source", "target", "read_only", "consistency")),
@@ -125,7 +120,8 @@ _FILE: Final = _field_keys("secrets.")
 _SERVICE: Final[Keys] = {
     **_field_keys(),
     **dict.fromkeys(("scale", "cpus", "mem_limit", "mem_reservation", "pids_limit", "restart")),
-    **dict.fromkeys(("container_name", "label_file", "links", "network_mode", "tmpfs")),
+    **dict.fromkeys(("container_name", "label_file", "links", "network_mode", "tmpfs", "volumes_from")),
+    **dict.fromkeys(("attach", "develop")),  # they control Compose's own commands, and not the containers
     "build": None,  # see `check_build_schema`
     "gpus": _GPUS,
     **_IGNORED_KEYS,

@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.model.network import Network
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.states import NetworkDriver
 from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.order import StackService
 
@@ -37,9 +38,10 @@ async def create_networks(session: Session, client: Client, desired: ConvertedSt
             session.echo(f"Creating network {one.name}")
             found = await client.networks.create(one.spec)
         elif found is not None and one.spec not in (None, found.spec):
+            is_local = found.spec.driver is NetworkDriver.BRIDGE
+            problem = "only connects the tasks of one node," if is_local else "differs from the Compose file"
             session.warn(
-                f"Warning: network {one.name} differs from the Compose file and is left unchanged: to recreate it, "
-                "remove the stack first"
+                f"Warning: network {one.name} {problem} and is left unchanged: to recreate it, remove the stack first"
             )
         if found is not None:
             ids[one.name] = found.id

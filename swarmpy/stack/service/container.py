@@ -75,7 +75,7 @@ def container_spec(
     extension = child_mapping(keys, "x-swarmpy")
     if "image" in keys and "entrypoint" in keys and keys["entrypoint"].value in ("", []):
         message = "is empty, which clears the image's entrypoint; Docker keeps it"
-        diagnostics.warn(keys["entrypoint"], f"{path}.entrypoint", message)
+        diagnostics.warn_swarm_users(keys["entrypoint"], f"{path}.entrypoint", message)
     container = replace_fields(
         ContainerSpec(env=_parse_environment(keys, path, context, diagnostics)),
         image=diagnostics.read(keys, "image", path, values.image),
@@ -177,7 +177,7 @@ def _parse_environment(
                 f"reads {join_words(others)} from {file.name} as Compose does, expanding variables and removing quotes "
                 "and comments; Docker reads values verbatim"
             )
-            diagnostics.warn(keys["env_file"], f"{path}.env_file", message)
+            diagnostics.warn_swarm_users(keys["env_file"], f"{path}.env_file", message)
         return found.values
 
     def entries(node: YamlNode) -> tuple[str, ...]:

@@ -45,12 +45,7 @@ def expand_shorthands(service: YamlNode, path: str, diagnostics: StackDiagnostic
         is_job = mode is not None and str(mode.value).endswith("-job")
         if policy.mapping["condition"].value == "none" and not is_job:
             message = "disables restarts of exited tasks; Docker ignores this key and restarts a stack's tasks"
-            diagnostics.warn(keys["restart"], f"{path}.restart", message)
-    for item, link in diagnostics.read_each(keys, "links", path, values.text):
-        other, _, alias = link.partition(":")
-        if alias not in ("", other):
-            message = f"is ignored: to reach {other} as {alias}, add that to the network aliases of {other}"
-            diagnostics.warn(keys["links"], f"{path}.{item}", message)
+            diagnostics.warn_swarm_users(keys["restart"], f"{path}.restart", message)
     return YamlNode(keys, service.place)
 
 
@@ -64,11 +59,6 @@ def container_name_alias(keys: Keys, path: str, diagnostics: StackDiagnostics) -
             keys["container_name"], f"{path}.container_name", f'is ignored: "{name}" is not a valid hostname'
         )
         return ()
-    diagnostics.warn(
-        keys["container_name"],
-        f"{path}.container_name",
-        "is used as a network alias of the service, not as a container name",
-    )
     return (name,)
 
 

@@ -68,7 +68,6 @@ def test_ignored_keys_warn() -> None:
     found = read("build: ., pull_policy: always, container_name: box, links: [b, 'b:b']")
     assert [remark.partition(" ")[2].split(" ")[0] for remark in found.remarks] == [
         "services.a.build",
-        "services.a.container_name",
         "services.a.pull_policy",
     ]
     assert found.services[0].spec.task.networks[0].aliases == ("a", "box")

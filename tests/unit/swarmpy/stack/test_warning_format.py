@@ -43,7 +43,7 @@ def test_warning_for_an_anchor_names_its_line() -> None:
 
 
 def test_different_warnings_are_not_merged() -> None:
-    text = services(2, "build: ., mac_address: '02:42:ac:11:00:02'").replace("s1: {", "s1: {restart: 'no', ")
+    text = services(2, "build: ., mac_address: '02:42:ac:11:00:02'").replace("s1: {", "s1: {restart: sometimes, ")
     assert [line.split()[1] for line in told(text)] == [
         "services.s0.build",
         "services.s0.mac_address",

@@ -23,16 +23,25 @@ def read(service: str, rest: str = "", *, strict: bool = False) -> ConvertedStac
     return convert(document, "s", directory=Path("/here"), environ={}, strict=strict)
 
 
-def test_shared_bridge_network_warns() -> None:
-    rest = "  b: {image: x, networks: [n]MODE}\nnetworks: {n: {driver: bridge}}"
-    (remark,) = read("networks: [n]", rest.replace("MODE", "")).remarks
-    assert remark == (
-        "c.yaml:6: networks.n.driver creates a separate network on each node: services can only reach each other on it"
-        " if they share a node; remove it for a network that spans all nodes"
-    )
-    everywhere = ", deploy: {mode: global}"
-    assert read("networks: [n]\n    deploy: {mode: global}", rest.replace("MODE", everywhere)).remarks == ()
-    assert read("networks: [n]", "networks: {n: {driver: bridge}}").remarks == ()
+@pytest.mark.parametrize(("mode", "driver"), [("replicated", NetworkDriver.OVERLAY), ("global", NetworkDriver.BRIDGE)])
+def test_bridge_network_spans_nodes_unless_all_its_services_are_global(mode: str, driver: NetworkDriver) -> None:
+    rest = f"  b: {{image: x, networks: [n], deploy: {{mode: {mode}}}}}\nnetworks: {{n: {{driver: bridge}}}}"
+    found = read("networks: [n]\n    deploy: {mode: global}", rest)
+    assert ([one.spec and one.spec.driver for one in found.networks], found.remarks) == ([driver], ())
+
+
+@pytest.mark.parametrize(
+    ("service", "remark"),
+    [
+        ("network_mode: host", "services.a.network_mode puts the service on host; Docker ignores it"),
+        ("restart: 'no'", "services.a.restart disables restarts of exited tasks; Docker ignores this key"),
+        ("entrypoint: ''", "services.a.entrypoint is empty, which clears the image's entrypoint; Docker keeps it"),
+    ],
+)
+def test_only_files_for_docker_swarm_are_compared_with_it(service: str, remark: str) -> None:
+    assert read(service).remarks == ()
+    (said,) = read(service, "  b: {image: x, deploy: {replicas: 2}}").remarks
+    assert remark in said
 
 
 @pytest.mark.parametrize(
@@ -54,7 +63,6 @@ def test_shared_bridge_network_warns() -> None:
         ("volumes: [{type: bind, source: /a, target: /b, bind: {selinux: z}}]", "volumes[0].bind.selinux is ignored"),
         ("networks: {default: {aliases: ['a-{{.Task.Slot}}']}}", "aliases a-{{.Task.Slot}} is ignored because aliases"),
         ("networks: {default: {aliases: [a b]}}", "services.a.networks.default.aliases is ignored: 'a b' is not a"),
-        ("links: [default, 'a:b']", "services.a.links[1] is ignored: to reach a as b, add that to the network aliases"),
         ("security_opt: ['label:disable', 'systempaths=unconfined']", "services.a.security_opt[1] is ignored"),
         ("sysctls: {vm.overcommit_memory: 1, net.core.somaxconn: 9}", "sysctls.vm.overcommit_memory is ignored"),
         (
@@ -79,8 +87,6 @@ def test_shared_bridge_network_warns() -> None:
             "network_mode: 'service:vpn'",
             "services.a.network_mode is ignored: services cannot share a network namespace",
         ),
-        ("network_mode: host", "services.a.network_mode puts the service on host; Docker ignores it"),
-        ("restart: 'no'", "services.a.restart disables restarts of exited tasks; Docker ignores this key"),
         ("deploy: {update_config: {monitor: 0s}}", "update_config.monitor is treated as 5s, as in Docker: use 1ms"),
         ("depends_on: [gone]", "services.a.depends_on ignores gone: there is no such service"),
         ("depends_on: [a]", "services.a.depends_on is ignored: dependency cycle between services: a"),
@@ -119,7 +125,6 @@ def test_shared_bridge_network_warns() -> None:
             "logging: {driver: splunk, options: {a: b}}",
             "logging.driver is ignored: no node has the log driver",
         ),
-        ("entrypoint: ''", "services.a.entrypoint is empty, which clears the image's entrypoint; Docker keeps it"),
         ("logging: {driver: none, options: {a: b}}", "logging.options are ignored: the none driver stores no logs"),
         ("logging: {options: {compress: 'true'}}", "logging.options.compress is ignored: log files are not compressed"),
         ("logging: {options: {max-size: 1k}}", "logging.options.max-size is raised to 32k, the minimum log file size"),
@@ -154,6 +159,7 @@ def test_mode_without_leading_zero_is_decimal_as_in_docker(written: str, mode: i
     "service",
     [
         *("restart: on-failure", "cgroup_parent: ''", "volumes_from: []", "runtime: runc", "stdin_open: false"),
+        *("container_name: box", "attach: true", "develop: {watch: [{action: rebuild, path: .}]}"),
         "deploy: {placement: {preferences: [{spread: node.id}, {spread: node.hostname}]}}",
     ],
 )
@@ -164,7 +170,6 @@ def test_no_op_values_do_not_warn(service: str) -> None:
 @pytest.mark.parametrize(
     ("service", "sentence"),
     [
-        ("volumes_from: [b]", "volumes_from is not supported, and the data would be missing: list the volumes in both"),
         (
             "volumes: [{type: volume, target: /a, volume: {subpath: b}}]",
             "volumes[0].volume.subpath: requires a named volume",

@@ -93,7 +93,7 @@ def test_env_files_and_bare_variables_see_dot_env(tmp_path: Path) -> None:
     (tmp_path / ".env").write_text("HOST=db # pinned\nKEY=from file\n")
     (tmp_path / "a.env").write_text("URL=http://$HOST:$PORT\nA=1\nPORT=8 # the file's\n")
     (tmp_path / "b.env").write_text("B=$A$MISSING\n")
-    text = "services: {a: {image: x, env_file: [a.env, b.env], environment: [KEY, HOST, PORT=80]}}"
+    text = "services: {a: {image: x, env_file: [a.env, b.env], environment: [KEY, HOST, PORT=80], deploy: {}}}"
     found = stack(tmp_path, text, KEY="from outside")
     env = found.services[0].spec.task.container.env
     assert env == ("URL=http://db:80", "A=1", "PORT=80", "B=$A$MISSING", "KEY=from outside", "HOST=db")

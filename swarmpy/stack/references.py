@@ -1,0 +1,82 @@
+"""The keys with which a Compose service refers to another one: `links` and `volumes_from`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import msgspec
+
+from swarmpy.model.validate.names import check_alias
+from swarmpy.stack import values
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.files.tree import YamlNode
+from swarmpy.stack.order import StackService
+
+
+def with_link_aliases(
+    converted: Sequence[StackService], services: Mapping[str, YamlNode], diagnostics: StackDiagnostics
+) -> list[StackService]:
+    """Return the services with the names that `links` such as `db:database` give them, as network aliases.
+
+    A link names a service for one client, and an alias for the whole network. A name that would then stand for two
+    services is left out, with a warning.
+    """
+    links = []
+    for short, declared in services.items():
+        for item, link in diagnostics.read_each(declared.mapping, "links", f"services.{short}", values.text):
+            other, _, alias = link.partition(":")
+            if alias not in ("", other):
+                links.append((declared.mapping["links"], f"services.{short}.{item}", other, alias))
+    owners: defaultdict[str, set[str]] = defaultdict(set)
+    for service in converted:
+        for name in (name for network in service.spec.task.networks for name in network.aliases):
+            owners[name].add(service.short)
+    for _, _, other, alias in links:
+        owners[alias].add(other)
+    added: defaultdict[str, list[str]] = defaultdict(list)
+    for node, path, other, alias in links:
+        if other not in services:
+            diagnostics.warn(node, path, f"is ignored: there is no service {other}")
+        elif problem := next(check_alias(path, alias), None):
+            diagnostics.warn(node, path, f"is ignored: {problem.message}")
+        elif rivals := owners[alias] - {other}:
+            diagnostics.warn(node, path, f"is ignored: {alias} also stands for {min(rivals)}; connect to {other}")
+        else:
+            added[other].append(alias)
+    return [_with_aliases(service, added[service.short]) for service in converted]
+
+
+def _with_aliases(service: StackService, aliases: Sequence[str]) -> StackService:
+    # An attachment without aliases is to a predefined network, such as `host`, which has no DNS.
+    networks = tuple(
+        msgspec.structs.replace(one, aliases=tuple(dict.fromkeys((*one.aliases, *aliases)))) if one.aliases else one
+        for one in service.spec.task.networks
+    )
+    task = msgspec.structs.replace(service.spec.task, networks=networks)
+    return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
+
+
+def reject_volumes_from(services: Mapping[str, YamlNode], diagnostics: StackDiagnostics) -> None:
+    """Record an error with the mounts to write instead for each `volumes_from`.
+
+    Copying them here could lose data unnoticed: the key also shares anonymous volumes, even those of the image.
+    """
+    for short, service in services.items():
+        for item, entry in diagnostics.read_each(service.mapping, "volumes_from", f"services.{short}", values.text):
+            other, _, access = entry.partition(":")
+            mounts = _short_mounts(services[other], read_only=access == "ro") if other in services else []
+            fix = f"add {', '.join(mounts)} to the volumes of {short}" if mounts else "mount a named volume in both"
+            message = f"is not supported, and the data would be missing: remove it, and {fix}"
+            diagnostics.error(service.mapping["volumes_from"], f"services.{short}.{item}", message)
+
+
+def _short_mounts(service: YamlNode, *, read_only: bool) -> list[str]:
+    """Return a service's `volumes`, or nothing unless all are in the short syntax and have a source."""
+    listed = service.mapping["volumes"].value if "volumes" in service.mapping else None
+    entries = [one.value for one in listed] if isinstance(listed, list) else []
+    mounts = [one for one in entries if isinstance(one, str) and ":" in one]
+    if len(mounts) < len(entries):
+        return []
+    return [":".join((*one.split(":")[:2], "ro")) if read_only else one for one in mounts]
