@@ -142,6 +142,7 @@ NEWER_COMMANDS: Final = {
         "service create --detach --no-resolve-image --name a --mount src=a,dst=/a --backup-keep 1d alpine",
         "backup target add main /nonexistent",
     ),
+    9: ("swarm update --defaults safe",),
 }
 """Commands by the feature level that they need."""
 
