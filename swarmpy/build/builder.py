@@ -28,7 +28,7 @@ from swarmpy.build.dockerfile import (
     with_mount_digests,
 )
 from swarmpy.build.export import export_image, write_archive
-from swarmpy.build.mount_targets import StageState, has_relative_targets, with_absolute_targets
+from swarmpy.build.mount_targets import StageState, needs_conversion, with_absolute_targets
 from swarmpy.build.working_containers import removed_after_failure
 from swarmpy.client.images import pieces_of
 from swarmpy.daemon.node_address import primary_address
@@ -227,13 +227,13 @@ async def _provide_bases(
             provided.add((name, platforms[use]))
             await bases.provide(use.name, str(platforms[use]), aliases.get(use, ""))
     explicit = text
-    if await asyncio.to_thread(has_relative_targets, text) and await _needs_absolute_targets(buildah):
-        states = {
-            number: first
-            if isinstance(first, int)
-            else await _image_state(buildah, aliases.get(first, first.name), spec)
-            for number, (first, *_) in (await asyncio.to_thread(needed_stages, text, arguments, target)).items()
-        }
+    if await asyncio.to_thread(needs_conversion, text) and await _needs_absolute_targets(buildah):
+        states: dict[int, StageState | int] = {}
+        for number, (base, *_) in (await asyncio.to_thread(needed_stages, text, arguments, target)).items():
+            if isinstance(base, int):
+                states[number] = base
+            else:
+                states[number] = await _image_state(buildah, aliases.get(base, base.name), spec)
         explicit = await asyncio.to_thread(with_absolute_targets, text, arguments, states)
     explicit = await asyncio.to_thread(with_explicit_bases, explicit, arguments, aliases)
     explicit = await asyncio.to_thread(_with_mount_digests, explicit, spec)
@@ -245,7 +245,7 @@ async def _provide_bases(
 
 
 async def _needs_absolute_targets(buildah: Buildah) -> bool:
-    version = re.search(r"(\d+)\.(\d+)", await buildah.capture("--version"))
+    version = re.match(r"buildah version (\d+)\.(\d+)", await buildah.capture("--version"))
     return version is not None and (int(version[1]), int(version[2])) <= (1, 28)
 
 

@@ -5,9 +5,11 @@ variables in its argument, so this module follows those through the stages:
 
     ENV APP=/srv/app
     WORKDIR $APP
-    RUN --mount=source=uv.lock,target=uv.lock uv sync      becomes      target=/srv/app/uv.lock
+    RUN --mount=type=bind,source=uv.lock,target=uv.lock uv sync      becomes      target=/srv/app/uv.lock
 
 A value that cannot be known keeps a `$`. A step that depends on such a working directory is refused, not guessed.
+
+That buildah also gives a mount without a `type` that of the mount before it, so the default, `bind`, is spelled out.
 """
 
 from __future__ import annotations
@@ -57,10 +59,10 @@ class StageState:
         return expand_variables(text, {**self.args, **self.env}) if self.is_env_known else text
 
 
-def has_relative_targets(dockerfile: str) -> bool:
-    """Return whether the target of any mount may be relative."""
+def needs_conversion(dockerfile: str) -> bool:
+    """Return whether any mount has no type, or a target that may be relative."""
     return any(
-        not mount.get(key, "/").startswith("/")
+        "type" not in mount or not mount.get(key, "/").startswith("/")
         for word, rest, _ in parse_instructions(dockerfile)
         if word == "RUN"
         for mount in parse_mounts(rest.split())
@@ -127,6 +129,8 @@ def _convert_step(rest: str, state: StageState, line: int) -> str:
 
 def _convert_mount(flag: str, state: StageState, line: int) -> str:
     (mount,) = parse_mounts([flag])
+    if "type" not in mount:
+        flag = flag.replace("--mount=", "--mount=type=bind,", 1)
     found = _TARGET.search(flag)
     if found is None or state.expand(found[2]).lstrip("\"'").startswith(("/", "$")):
         return flag

@@ -8,6 +8,7 @@ import re
 import shlex
 import shutil
 import socket
+import subprocess
 import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -59,7 +60,8 @@ DOCKERFILE = """
 FROM scratch AS app
 COPY busybox sh /bin/
 ARG GREETING
-RUN --mount=type=secret,id=key echo "$GREETING $(cat /run/secrets/key)" > /greeting
+RUN --mount=type=secret,id=key --mount=source=sh,target=relative [ -s relative ] && \\
+    echo "$GREETING $(cat /run/secrets/key)" > /greeting
 COPY --from=assets logo /
 COPY src /src
 CMD ["sh", "-c", "sleep 1000"]
@@ -139,6 +141,8 @@ async def test_buildah_builds_a_stack(swarm, project, tmp_path):
         run = shell(swarm, project, environ)
         await check_the_cycle_of_changes(swarm, project, run, "wiki")
         await check_what_changes_no_service(swarm, project, run, "wiki")
+        listing = ("buildah", "containers", "--quiet")
+        assert await asyncio.to_thread(subprocess.check_output, listing, env={**os.environ, **environ}) == b""
 
 
 @pytest.mark.needs("dockerd", "docker-buildx")

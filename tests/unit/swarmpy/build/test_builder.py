@@ -170,11 +170,11 @@ class OldProgram(Program):
 
 @pytest.mark.parametrize(("version", "target"), [("1.28.2", "/base/lock"), ("1.43.0", "lock")])
 async def test_only_an_old_buildah_gets_absolute_mount_targets(tmp_path, version, target):
-    dockerfile = "FROM missing AS unused\nRUN --mount=target=x a\nFROM box AS a\nFROM a\nRUN --mount=target=lock make\n"
-    (tmp_path / "Dockerfile").write_text(dockerfile)
+    unused = "FROM missing\nRUN --mount=target=x a\n"
+    (tmp_path / "Dockerfile").write_text(f"{unused}FROM box AS a\nFROM a\nRUN --mount=type=bind,target=lock make\n")
     program = OldProgram(version)
     await build(SimpleNamespace(images=Images()), program, BuildSpec(tmp_path), None, tmp_path)
-    assert program.dockerfile.endswith(f"\nRUN --mount=target={target} make\n")
+    assert program.dockerfile.endswith(f"\nRUN --mount=type=bind,target={target} make\n")
 
 
 class InterruptedProgram(Program):

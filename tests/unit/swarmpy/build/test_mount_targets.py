@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.build.mount_targets import StageState, has_relative_targets, with_absolute_targets
+from swarmpy.build.mount_targets import StageState, needs_conversion, with_absolute_targets
 from swarmpy.errors import SwarmError
 
 BASE = StageState.of_image({"WorkingDir": "/go", "Env": ["HOME=/home/app"]})
@@ -35,7 +35,10 @@ def converted(steps: str, base: StageState = BASE) -> str:
     ],
 )
 def test_target_is_resolved_against_the_working_directory(steps, directory):
-    assert converted(f"{steps}\nRUN --mount=target=lock make") == f"RUN --mount=target={directory}/lock make"
+    assert (
+        converted(f"{steps}\nRUN --mount=type=bind,target=lock make")
+        == f"RUN --mount=type=bind,target={directory}/lock make"
+    )
 
 
 @pytest.mark.parametrize(
@@ -43,13 +46,14 @@ def test_target_is_resolved_against_the_working_directory(steps, directory):
     [
         ("--mount=type=cache,dst=.cache,sharing=locked", "--mount=type=cache,dst=/go/.cache,sharing=locked"),
         (
-            "--network=none \\\n# why\n --mount=target=. --mount=target=/x",
-            "--network=none  --mount=target=/go --mount=target=/x",
+            "--network=none \\\n# why\n --mount=type=bind,target=. --mount=type=bind,target=/x",
+            "--network=none  --mount=type=bind,target=/go --mount=type=bind,target=/x",
         ),
-        ("--mount=from=tools,rw,destination=./bin", "--mount=from=tools,rw,destination=/go/bin"),
+        ("--mount=type=bind,from=tools,rw,destination=./bin", "--mount=type=bind,from=tools,rw,destination=/go/bin"),
+        ("--mount=type=ssh --mount=target=/src", "--mount=type=ssh --mount=type=bind,target=/src"),
         ("--mount=type=cache,target=$HOME/.npm", "--mount=type=cache,target=$HOME/.npm"),
         ("--mount=type=cache,target=${UNKNOWN}", "--mount=type=cache,target=${UNKNOWN}"),
-        ('--mount=target="/a b"', '--mount=target="/a b"'),
+        ('--mount=type=bind,target="/a b"', '--mount=type=bind,target="/a b"'),
     ],
 )
 def test_only_relative_targets_in_the_flags_change(flags, expected):
@@ -79,5 +83,6 @@ def test_writable_mount_of_the_context_is_refused():
 
 
 def test_absolute_targets_need_no_conversion():
-    assert not has_relative_targets("FROM box\nRUN --mount=type=cache,target=/cache --mount=type=ssh make")
-    assert has_relative_targets("FROM box\nRUN --mount=type=cache,dst=cache make")
+    assert not needs_conversion("FROM box\nRUN --mount=type=cache,target=/cache --mount=type=ssh make")
+    assert needs_conversion("FROM box\nRUN --mount=type=cache,dst=cache make")
+    assert needs_conversion("FROM box\nRUN --mount=target=/src make")
