@@ -14,6 +14,7 @@ from swarmpy.api.v1 import dispatcher_pb2
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.log_subject import LogSubject, TaskTracker
 from swarmpy.manager.api.resolve import find_service, find_task
+from swarmpy.manager.policy.log_excerpt import SEARCHED_LINES, excerpt
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
@@ -22,7 +23,6 @@ from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, sanitize_text
 
-LAST_LINES: Final = 20
 LAST_LINE_BYTES: Final = 300
 LAST_LINES_TIMEOUT_S: Final = 3.0
 
@@ -95,15 +95,15 @@ async def read_chunks(
 
 
 async def read_last_lines(store: ApiStore, broker: LogSubscriptionBroker, task_id: str) -> tuple[str, ...]:
-    """Return the end of a task's output as printable text, or as much of it as its node sends in time."""
-    request, lines = pb.LogsRequest(ref=task_id, tail=LAST_LINES), deque[str](maxlen=LAST_LINES)
+    """Return an excerpt of a task's output as printable text, from as much of it as its node sends in time."""
+    request, lines = pb.LogsRequest(ref=task_id, tail=SEARCHED_LINES), deque[str](maxlen=SEARCHED_LINES)
     if _has_log(store, task_id):
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_LINES_TIMEOUT_S), aclosing(read_logs(store, broker, request)) as responses:
                 async for response in responses:
                     texts = (line.data[:LAST_LINE_BYTES].decode(errors="replace") for line in response.lines)
                     lines.extend(sanitize_text(text.removesuffix("\r")) for text in texts)  # a terminal adds it
-    return tuple(lines)
+    return excerpt(list(lines))
 
 
 async def _poll(reader: LogReader) -> tuple[str, dispatcher_pb2.LogChunk] | None:
