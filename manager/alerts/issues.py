@@ -268,6 +268,8 @@ def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node],
         summary = f"has {count.ready} of {count.desired} replicas ready"
         if count.ready >= count.desired:
             summary = "has tasks that keep failing"
+        elif not count.ready and count.stuck.task.serves_no_port:
+            summary = "serves none of its ports"
         found, awaited = _explain_stuck(
             view, service, count.stuck.task, advice.for_slot(service, count.stuck, down), now
         )
@@ -278,7 +280,8 @@ def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node],
         yield from (Condition.REPEATED_CRASHES, Condition.REPEATED_OOM_KILLS)
     else:
         yield from _check_failure_patterns(service, tasks, now)
-    if warned := next((task for task in tasks if task.closed_ports and task.is_endpoint), None):
+    partly_closed = (task for task in tasks if task.closed_ports and task.is_endpoint and not task.serves_no_port)
+    if warned := next(partly_closed, None):
         summary = "does not listen on a published port"
         yield _IssueDetails(Condition.PORT_CLOSED, Severity.WARNING, summary, advice.for_closed_ports(service, warned))
 

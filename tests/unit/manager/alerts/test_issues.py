@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.job import Run
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.release_status import ReleaseAction
@@ -65,6 +66,19 @@ async def test_a_down_node_is_listed_before_the_service_that_lost_its_task():
     assert "`swarmpy node rm node1`" in node.fix
     assert (web.summary, web.severity) == ("service web has 0 of 1 replicas ready", "critical")
     assert web.cause == "task web.1 is on node node1, which is down"
+
+
+async def test_a_service_that_serves_none_of_its_ports_is_down():
+    ports = {
+        "host_ports": (HostPort(80, 20000), HostPort(443, 20001)),
+        "closed_ports": (TargetPort(80), TargetPort(443)),
+    }
+    deaf = task(message="the program listens on port 5000", status_reason=Reason.LISTENS_ELSEWHERE, **ports)
+    issue = await only_issue(NODE, service(), deaf)
+    assert (issue.summary, issue.severity) == ("service web serves none of its ports", "critical")
+    assert issue.cause.endswith("nothing listens on ports 80/tcp, 443/tcp; the program listens on port 5000")
+    assert (await only_issue(NODE, service(), replace(deaf, closed_ports=(TargetPort(443),)))).severity == "warning"
+    assert (await find(NODE, service(), replace(deaf, created_at=NOW - 1))).undecided == {issue.key}
 
 
 async def test_a_node_that_is_joining_is_not_down():
