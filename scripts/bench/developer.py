@@ -22,7 +22,7 @@ STACK: Final = "shop"
 SERVICE: Final = f"{STACK}_web"
 CLIENT_HOST_NUMBER: Final = 100
 TIMEOUT_S: Final = 240.0
-_USER_PORT: Final = 2376
+USER_PORT: Final = 2376
 
 
 @dataclass(frozen=True)
@@ -98,8 +98,8 @@ async def developer_with_swarm(app: Application, nodes: int) -> AsyncIterator[De
     """Start a swarm with one manager, and a host that has nothing but a token for it."""
     network = Namespaces()
     async with Cluster(workers=nodes - 1, network=network, options=(*STOP_TASKS, "--containerd", "")) as cluster:
-        await cluster.manager.cli("swarm", "update", f"--user-port={_USER_PORT}")
+        await cluster.manager.cli("swarm", "update", f"--user-port={USER_PORT}")
         token = await cluster.manager.cli("token", "create", "--role=deployer", f"--stack={STACK}", "dev")
         access = {"SWARMPY_HOST": cluster.manager.address, "SWARMPY_TOKEN": token.out.strip()}
-        await until(lambda: _USER_PORT in cluster.manager.listening_ports(), what="the user port is open")
+        await until(lambda: USER_PORT in cluster.manager.listening_ports(), what="the user port is open")
         yield Developer(cluster, Host(network.locate(CLIENT_HOST_NUMBER), app.environ | access), app)
