@@ -12,13 +12,12 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
 
-from msgspec.structs import replace
-
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
-from swarmpy.manager.policy.served_ports import probation_s, served_by_task
+from swarmpy.manager.policy.probation import with_probation
+from swarmpy.manager.policy.served_ports import served_by_task
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import PortHistory
@@ -219,7 +218,7 @@ class AssignmentTracker:
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
             history = port_history(task, slot_tasks, aliases)
             if service is not None and len(slot_tasks) > 1:
-                history = replace(history, probation_s=probation_s(view, service, task))
+                history = with_probation(view, service, task, history)
             assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
     def _all_templates(self, view: StoreView, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:

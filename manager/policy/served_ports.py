@@ -1,21 +1,14 @@
-"""What an update expects of a new task's ports: those that were served before, and a probation period. Pure."""
+"""The ports that a service served before its update, and that the new version must therefore serve too. Pure."""
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
-from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
-
-MAX_PROBATION_S: Final = 5.0
-_MAX_TASKS_FOR_PROBATION: Final = 500
-"""In a larger service one bad task gets few requests, and a scan of all tasks for each new one would be slow."""
 
 
 def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:
@@ -37,18 +30,3 @@ def previously_served_ports(view: StoreView, service: Service) -> set[TargetPort
     return {
         port for task in tasks if task.ready_since for port in served_by_task(task, aliases.get(task.spec_version, {}))
     }
-
-
-def probation_s(view: StoreView, service: Service, task: Task) -> float:
-    """Return how long a task without a check must stay up with open ports before it gets traffic.
-
-    A server such as gunicorn accepts connections before it has loaded the application, and drops them if that fails.
-    The wait costs nothing while older tasks serve, and is not repeated once a task of the new version is ready.
-    """
-    if not is_trying_new_version(service) or task.spec_version != service.spec_version:
-        return 0.0
-    if view.count(TASKS, "service_id", service.id) > _MAX_TASKS_FOR_PROBATION:
-        return 0.0
-    serving = {one.spec_version for one in view.find(TASKS, "service_id", service.id) if one.is_endpoint}
-    is_first = bool(serving) and task.spec_version not in serving
-    return min(service.spec.update.monitor_s, MAX_PROBATION_S) if is_first else 0.0

@@ -91,15 +91,27 @@ class TargetPort(Model, frozen=True):
         return f"{self.port}/{self.transport.name.lower()}"
 
 
+class SmokeTest(Model, frozen=True):
+    """An HTTP request for a new task's target `port`, and the address of an old task to compare the response with."""
+
+    port: int
+    host: str = "localhost"
+    path: str = "/"
+    reference_address: str = ""
+    reference_port: int = 0
+
+
 class PortHistory(Model, frozen=True):
     """The target ports on which a task's predecessor did and did not listen. Both are empty for a slot's first task.
 
     `probation_s` is how long a task without a check must keep running after it has opened its ports to become ready.
+    It must then also pass the `smoke_test`.
     """
 
     served: tuple[TargetPort, ...] = ()
     unused: tuple[TargetPort, ...] = ()
     probation_s: float = 0.0
+    smoke_test: SmokeTest | None = None
 
 
 class HostPort(Model, frozen=True):

@@ -33,7 +33,7 @@ class HealthCheckConfig:
 
     `argv` is for COMMAND and SHELL checks, `ports` (host ports with their targets) for TCP and HTTP, and `path` for
     HTTP. An `inferred` check replaces a missing one and is scheduled by `port_wait`. With `explain`, a failed
-    port probe also lists the task's listeners.
+    port probe also lists the task's listeners. With a `host`, an HTTP request looks like one from a route.
     """
 
     kind: HealthCheckKind
@@ -47,6 +47,7 @@ class HealthCheckConfig:
     start_interval_s: float = DEFAULT_HEALTHCHECK.start_interval_s
     inferred: bool = False
     explain: bool = False
+    host: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,6 +45,8 @@ class ProbeResult:
     ports: tuple[HostPort, ...] = ()
     refused: frozenset[TargetPort] = frozenset()
     listeners: tuple[Listener, ...] = ()
+    http_status: int = 0
+    is_timeout: bool = False
 
     @property
     def exit_code(self) -> int:

@@ -84,18 +84,19 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
     (port,) = check.ports
     try:
         async with asyncio.timeout(check.timeout_s):
-            return await _http_get(check.path, port.reached_at(address), port)
+            return await _http_get(check.path, check.host, port.reached_at(address), port)
     except TimeoutError:
-        return ProbeResult(False, f"no response to GET {check.path} within {check.timeout_s:g} s")
+        return ProbeResult(False, f"no response to GET {check.path} within {check.timeout_s:g} s", is_timeout=True)
 
 
-async def _http_get(path: str, address: str, port: HostPort) -> ProbeResult:
+async def _http_get(path: str, host: str, address: str, port: HostPort) -> ProbeResult:
     try:
         reader, writer = await asyncio.open_connection(address, port.port, limit=_MAX_HEAD_BYTES)
     except OSError as error:
         return ProbeResult(False, _describe_connect_error(port, error))
     try:
-        request = f"GET {path} HTTP/1.1\r\nHost: {address}:{port.port}\r\nUser-Agent: swarmpy-health\r\n"
+        origin = f"{host}\r\nX-Forwarded-Proto: https" if host else f"{address}:{port.port}"
+        request = f"GET {path} HTTP/1.1\r\nHost: {origin}\r\nUser-Agent: swarmpy-health\r\n"
         writer.write(f"{request}Accept: */*\r\nConnection: close\r\n\r\n".encode("latin-1", "replace"))
         await writer.drain()
         line = await reader.readline()
@@ -112,7 +113,7 @@ def _evaluate_status_line(path: str, line: bytes) -> ProbeResult:
         shown = line[:_MAX_QUOTED_LENGTH].decode("latin-1").strip()
         return ProbeResult(False, f"GET {path}: the response is not HTTP: {shown!r}")
     status = int(fields[1])
-    return ProbeResult(200 <= status < 400, f"GET {path}: status {status}")
+    return ProbeResult(200 <= status < 400, f"GET {path}: status {status}", http_status=status)
 
 
 def _describe_connect_error(port: HostPort, error: OSError) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import structlog
@@ -13,10 +14,12 @@ from swarmpy import legacy_messages
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import CheckResult, HealthState
+from swarmpy.model.endpoints import PortHistory, TargetPort
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import Executor
+from swarmpy.worker.health import smoke_test
 from swarmpy.worker.health.checks import HealthCheckConfig, with_host_ports
 from swarmpy.worker.health.other_listeners import describe_listeners
 from swarmpy.worker.health.port_wait import ListeningPortTracker
@@ -147,12 +150,27 @@ class HealthMonitor:
         """Probe the closed ports until each has a listener, and set the task's readiness from that."""
         while wait.closed or not wait.ready:
             output = await self._probe_ports(tracked, executor, check, wait)
+            if wait.ready and not tracked.ready:
+                await self._pass_smoke_test(tracked, executor, check)
             if wait.closed or wait.ready:  # in probation they stay closed, which keeps traffic away but names resolving
                 tracked.closed_ports = wait.closed
             verdict = HealthCheckStatus.HEALTHY if wait.ready else HealthCheckStatus.STARTING
             self._on_readiness_verdict(tracked, verdict, output or _IN_PROBATION)
             if wait.closed or not wait.ready:
                 await self._clock.sleep(wait.next_delay_s())
+
+    async def _pass_smoke_test(self, tracked: TrackedTask, executor: Executor, check: HealthCheckConfig) -> None:
+        """Return once the task passes its smoke test, if it has one. Until then, report why it does not."""
+        test = (tracked.assignment.port_history or PortHistory()).smoke_test
+        ports = with_host_ports(check, tracked.status.host_ports).ports
+        port = next((port for port in ports if test and port.target_port == TargetPort(test.port)), None)
+        if test is None or port is None:
+            return
+        while failure := await smoke_test.run_smoke_test(
+            test, port, partial(self._probe_with_retry, executor, tracked)
+        ):
+            self._on_readiness_verdict(tracked, HealthCheckStatus.STARTING, failure)
+            await self._clock.sleep(smoke_test.RETRY_DELAY_S)
 
     def _start_port_check_if_due(self, tracked: TrackedTask) -> None:
         """Start looking for closed ports in a task whose own checks have passed, since those may use loopback."""
@@ -186,7 +204,9 @@ class HealthMonitor:
         found = closed - result.refused if tracked.has_checks else result.listening
         wait.record(closed if result.passed else found, tracked.assignment.port_history, self._clock.monotonic())
         if explain or not wait.closed:
-            tracked.other_listeners = describe_listeners(result.listeners, tracked.status.host_ports, wait.closed)
+            tracked.other_listeners = describe_listeners(
+                result.listeners, (*check.ports, *tracked.status.host_ports), wait.closed
+            )
         return result.output
 
     async def _probe(self, executor: Executor, tracked: TrackedTask, check: HealthCheckConfig) -> ProbeResult:

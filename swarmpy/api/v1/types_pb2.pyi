@@ -654,26 +654,70 @@ class PortHistory(_message.Message):
     SERVED_FIELD_NUMBER: _builtins.int
     UNUSED_FIELD_NUMBER: _builtins.int
     PROBATION_S_FIELD_NUMBER: _builtins.int
+    SMOKE_TEST_FIELD_NUMBER: _builtins.int
     probation_s: _builtins.float
     """how long the task must keep listening before it is ready"""
     @_builtins.property
     def served(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
     @_builtins.property
     def unused(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
+    @_builtins.property
+    def smoke_test(self) -> Global___SmokeTest: ...
     def __init__(
         self,
         *,
         served: _abc.Iterable[Global___TargetPort] | None = ...,
         unused: _abc.Iterable[Global___TargetPort] | None = ...,
         probation_s: _builtins.float = ...,
+        smoke_test: Global___SmokeTest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["smoke_test", b"smoke_test"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["probation_s", b"probation_s", "served", b"served", "unused", b"unused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["probation_s", b"probation_s", "served", b"served", "smoke_test", b"smoke_test", "unused", b"unused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PortHistory: _TypeAlias = PortHistory  # noqa: Y015
+
+@_typing.final
+class SmokeTest(_message.Message):
+    """An HTTP request for a new task, and the address of an old task to compare the response with."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PORT_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    REFERENCE_ADDRESS_FIELD_NUMBER: _builtins.int
+    REFERENCE_PORT_FIELD_NUMBER: _builtins.int
+    port: _builtins.int
+    host: _builtins.str
+    path: _builtins.str
+    reference_address: _builtins.str
+    reference_port: _builtins.int
+    def __init__(
+        self,
+        *,
+        port: _builtins.int = ...,
+        host: _builtins.str | None = ...,
+        path: _builtins.str | None = ...,
+        reference_address: _builtins.str = ...,
+        reference_port: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "path", b"path"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "path", b"path", "port", b"port", "reference_address", b"reference_address", "reference_port", b"reference_port"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__host: _TypeAlias = _typing.Literal["host"]  # noqa: Y015
+    _WhichOneofArgType__host: _TypeAlias = _typing.Literal["_host", b"_host"]  # noqa: Y015
+    _WhichOneofReturnType__path: _TypeAlias = _typing.Literal["path"]  # noqa: Y015
+    _WhichOneofArgType__path: _TypeAlias = _typing.Literal["_path", b"_path"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__host) -> _WhichOneofReturnType__host | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__path) -> _WhichOneofReturnType__path | None: ...
+
+Global___SmokeTest: _TypeAlias = SmokeTest  # noqa: Y015
 
 @_typing.final
 class HostPort(_message.Message):
