@@ -182,7 +182,7 @@ class Convergence:
         # Canaries may be ready in every slot, and a release may be rolled back until its last stage has ended.
         is_releasing = release_stage(self._service) is not ReleaseStage.NONE or awaits_hook(self._service)
         stopping = self._stopping_tasks({slot.place for slot in shown})
-        converged = done == wanted == len(shown) and not is_releasing and not stopping
+        converged = done == wanted == len(shown) and not is_releasing and not stopping and not self._keeps_old_tasks()
         note = self._service.allocation_problem or describe_wait(self._service)
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         completed = all(slot.state is TaskState.COMPLETE for slot in shown)
@@ -203,6 +203,12 @@ class Convergence:
             awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
             awaits_hook=awaits_hook(self._service),
             stopping=len(stopping),
+        )
+
+    def _keeps_old_tasks(self) -> bool:
+        """Return whether an old task serves beside its successor, because the new version has yet to prove itself."""
+        return self.is_rolling_out and any(
+            task.is_endpoint and not self._is_current(task) and not self._outage(task) for task in self._tasks.values()
         )
 
     def _stopping_tasks(self, in_use: Collection[SlotId]) -> list[Task]:

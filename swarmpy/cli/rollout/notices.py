@@ -50,6 +50,7 @@ class _Kind(enum.Enum):
     VERY_SLOW = enum.auto()
 
 
+_Key = tuple[_Kind, str, str]
 _DELAYS_S: Final = {_Kind.SLOW: SLOW_AFTER_S, _Kind.VERY_SLOW: QUOTE_AFTER_S}
 _NOT_IN_STATUS: Final = (_Kind.ROLLED_BACK, _Kind.EXITED, _Kind.VERY_SLOW)
 
@@ -60,9 +61,15 @@ class _Problem(NamedTuple):
     task: Task | None = None
 
     @property
-    def key(self) -> tuple[_Kind, str]:
-        """What the delay applies to. The exits of a crash loop share one, since each is soon followed by the next."""
-        return self.kind, "" if self.task is None or self.kind is _Kind.EXITED else self.task.id
+    def key(self) -> _Key:
+        """What the delay applies to.
+
+        The exits of a crash loop share one delay, since each is soon followed by the next. A task with closed ports
+        gets a new delay when its reason changes, as it does when it starts to listen. A check's output may always vary.
+        """
+        if self.task is None or self.kind is _Kind.EXITED:
+            return self.kind, "", ""
+        return self.kind, self.task.id, self.task.not_ready_reason if self.task.closed_ports else ""
 
 
 class NoticeTracker:
@@ -74,14 +81,14 @@ class NoticeTracker:
 
     def __init__(self, baseline: PortBaseline) -> None:
         self._baseline = baseline
-        self._since_s: dict[tuple[_Kind, str], float] = {}
+        self._since_s: dict[_Key, float] = {}
         self._reported: set[str] = set()
         self._has_given_outlook = False
         self.problem = ""
 
     def update(self, rollout: Rollout, now_s: float) -> list[Notice]:
         """Return the notices that have become due."""
-        problems = list(_find_problems(rollout))
+        problems = list(_find_problems(rollout, self._baseline))
         self._since_s = {one.key: self._since_s.get(one.key, now_s) for one in problems}
         due = [one for one in problems if now_s - self._since_s[one.key] >= _DELAYS_S.get(one.kind, BLOCKED_AFTER_S)]
         self.problem = next((one.text for one in due if one.kind not in _NOT_IN_STATUS), "")
@@ -120,7 +127,7 @@ class NoticeTracker:
         return " ".join((*parts, f"To give up now, run `swarmpy service rollback {service.name}`."))
 
 
-def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
+def _find_problems(rollout: Rollout, baseline: PortBaseline) -> Iterator[_Problem]:
     if rollout.progress.note:
         yield _Problem(_Kind.BLOCKED, rollout.progress.note)
     if (
@@ -132,7 +139,10 @@ def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
         last = rollout.last_exits[-1]
         yield _Problem(_Kind.EXITED, exit_reason(last), last)
     for task in rollout.new_tasks:
-        if task.is_wanted:
+        if task.is_endpoint and not baseline.served.isdisjoint(task.closed_ports):  # it has passed a check of its own
+            kind = _Kind.LISTENS_ELSEWHERE if task.status_reason == Reason.LISTENS_ELSEWHERE else _Kind.SLOW
+            yield _Problem(kind, task.readiness_problem, task)
+        elif task.is_wanted:
             yield from _task_problems(task, rollout.outages.get(task.id, ""), is_job=bool(rollout.progress.run))
 
 

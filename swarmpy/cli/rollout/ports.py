@@ -10,6 +10,7 @@ from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.template import target_ports
+from swarmpy.reasons import Reason
 
 
 @dataclass(frozen=True)
@@ -25,9 +26,10 @@ class PortBaseline:
     was_unserved: bool = False
 
     @classmethod
-    def of(cls, first: Rollout) -> Self:
+    def of(cls, first: Rollout, *, is_changed: bool = True) -> Self:
         """Return the baseline from the first snapshot after the change, while the old tasks are still known."""
-        if any(task.serves_no_port for task in first.new_tasks):  # only the replicas have changed, or nothing
+        kept = (task for task in first.new_tasks if not is_changed or task.created_at < first.service.updated_at)
+        if any(task.serves_no_port for task in kept):
             return cls(was_unserved=True)
         started = [task for task in first.old_tasks if TaskState.RUNNING <= task.state <= TaskState.SHUTDOWN]
         previous = first.ready(started) or started[-1:]
@@ -49,7 +51,13 @@ def unserved_ports_problem(rollout: Rollout) -> str:
     if not is_public or not tasks or not all(task.serves_no_port for task in tasks):
         return ""
     ports = ", ".join(map(str, tasks[0].closed_ports))
+    cause = other_listeners(rollout) or "nothing listens there"
     return (
-        f"service {spec.name} serves none of its ports ({ports}): make the program listen there on 0.0.0.0, or correct "
-        "or remove the port"
+        f"service {spec.name} serves none of its ports ({ports}): {cause}; if the port is wrong, correct or remove it"
     )
+
+
+def other_listeners(rollout: Rollout) -> str:
+    """Return where the new tasks listen instead of on their closed ports; empty if nowhere, as during a slow start."""
+    tasks = rollout.ready(rollout.new_tasks)
+    return next((task.message for task in tasks if task.status_reason == Reason.LISTENS_ELSEWHERE), "")

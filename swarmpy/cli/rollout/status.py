@@ -27,7 +27,7 @@ def format_seconds(seconds: float) -> str:
     """Return a rounded duration: `0.8 s`, `42 s` or `10 minutes`."""
     if seconds >= 180:
         return f"{seconds / 60:.0f} minutes"
-    return f"{seconds:.1f} s" if seconds < 1 else f"{seconds:.0f} s"
+    return f"{seconds:.1f} s" if seconds < 0.95 else f"{seconds:.0f} s"
 
 
 def describe_progress(rollout: Rollout, verb: str, problem: str = "") -> str:
@@ -63,8 +63,10 @@ def _describe_phase(rollout: Rollout) -> str:
     if release_stage(rollout.service) not in (ReleaseStage.NONE, ReleaseStage.ROLLING) and progress.release:
         return progress.release[-1]
     slots = [slot for slot in progress.slots if not slot.done and not slot.awaits_update]
+    if not slots and progress.stopping:
+        return f"waiting for {format_count(progress.stopping, 'task')} to stop"
     if not slots:
-        return f"waiting for {format_count(progress.stopping, 'task')} to stop" if progress.stopping else ""
+        return "checking that it stays up" if progress.done and not progress.run else ""
     state = min(slot.state for slot in slots)
     if state is TaskState.READY and any(task.occupies_node for task in rollout.old_tasks) and not rollout.exit_count:
         return "stopping the old task"

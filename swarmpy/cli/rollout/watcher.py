@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from swarmpy.aio.cancellation import race
 from swarmpy.cli.rollout.failure import find_culprit, next_step, quote_task
 from swarmpy.cli.rollout.notices import NoticeTracker
-from swarmpy.cli.rollout.ports import PortBaseline, unserved_ports_problem
+from swarmpy.cli.rollout.ports import PortBaseline, other_listeners, unserved_ports_problem
 from swarmpy.cli.rollout.status import describe_availability, describe_progress, format_seconds
 from swarmpy.cli.rollout.urls import find_urls
 from swarmpy.client.convergence import Convergence
+from swarmpy.client.early_exits import EARLY_S
 from swarmpy.client.waiting import follow
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.hook import HookState
 from swarmpy.model.release_progress import is_update_open
-from swarmpy.reasons import Reason
 
 if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
@@ -61,9 +61,12 @@ class RolloutWatcher:
         self._monitor_s, self._show = monitor_s, show
         self._verb = _choose_verb(service, rollback=rollback)
         self._unreported_hook = service.spec_version if service.hook_state is not HookState.SUCCEEDED else 0
+        self._is_fresh = (
+            is_changed and board.session.now() - service.updated_at < EARLY_S
+        )  # an update may change nothing
         self._baseline = PortBaseline()
         self._notices: NoticeTracker | None = None
-        self._listens_elsewhere = self._has_ended = self.has_failed = False
+        self._has_ended = self.has_failed = False
 
     async def wait(self, until: Callable[[Progress], bool] | None = None) -> Progress:
         """Wait until the service has converged or needs the user, or else until `until` is true.
@@ -97,7 +100,8 @@ class RolloutWatcher:
 
     async def _wait_for_a_listener(self) -> None:
         """Give a program that listens nowhere more time than its node did, because it may only be slow to start."""
-        if self._baseline.was_unserved or self._listens_elsewhere or not unserved_ports_problem(self.state.rollout()):
+        rollout = self.state.rollout()
+        if self._baseline.was_unserved or other_listeners(rollout) or not unserved_ports_problem(rollout):
             return
         loop, limit_s = asyncio.get_running_loop(), self.state.service.spec.release.deadline_s or LISTENER_TIMEOUT_S
         ends_at_s = loop.time() + limit_s
@@ -108,11 +112,8 @@ class RolloutWatcher:
 
     def _on_progress(self, progress: Progress) -> None:
         if self._notices is None:
-            self._baseline = PortBaseline.of(self.state.rollout())
+            self._baseline = PortBaseline.of(self.state.rollout(), is_changed=self._is_fresh)
             self._notices = NoticeTracker(self._baseline)
-        if not self._listens_elsewhere and any(slot.awaits_listener for slot in progress.slots):
-            tasks = self.state.rollout().new_tasks
-            self._listens_elsewhere = any(task.status_reason == Reason.LISTENS_ELSEWHERE for task in tasks)
         self._report_hook(self.state.service)
         self._show(progress)
 

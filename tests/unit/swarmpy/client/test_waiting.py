@@ -84,6 +84,12 @@ def test_extra_slot_blocks_convergence_until_it_has_stopped() -> None:
     assert progress_of(make_service(), make_task(1), make_task(2), stopped).converged
 
 
+def test_an_update_has_not_converged_while_the_managers_keep_an_old_task() -> None:
+    service, old, new = make_service(1, spec_version=2), make_task(1, id="old"), make_task(1, spec_version=2)
+    assert (progress_of(service, old, new).done, progress_of(service, old, new).converged) == (1, False)
+    assert progress_of(service, msgspec.structs.replace(old, desired_state=TaskState.SHUTDOWN), new).converged
+
+
 def test_scaling_to_zero_waits_for_the_last_task_unless_its_node_is_down() -> None:
     service, leaving = make_service(0), make_task(1, desired_state=TaskState.REMOVE, node_id="n")
     assert needs_nodes(service, [leaving])

@@ -58,7 +58,7 @@ def crash(cluster, service):
 def never_listens(cluster, service):
     for task in [one for one in cluster.tasks.values() if one.service_id == service.id]:
         cluster.stop_task(task, "replaced by an update")
-    cluster.run_task(service, 1, closed_ports=(TargetPort(80),), ready=False)
+    cluster.run_task(service, 1, closed_ports=(TargetPort(80),))
     set_status(cluster, service, UpdateState.COMPLETED)
 
 
@@ -154,19 +154,39 @@ def test_a_log_that_may_not_be_read_does_not_hide_the_failure(deploy, monkeypatc
 
 
 def test_a_service_that_serves_no_port_fails_unless_it_served_none_before(deploy, cluster, monkeypatch):
-    def becomes_ready(service):
-        cluster.put(replace(next(one for one in cluster.tasks.values() if one.is_wanted and not one.ready), ready=True))
-
     monkeypatch.setattr(watcher, "LISTENER_TIMEOUT_S", 0.0)
-    when_watched(cluster, monkeypatch, becomes_ready)
     first = deploy(1, never_listens)
     assert (first.status, "s_web: converged" in first.out) == (1, False)
-    assert first.err.startswith("Error: service s_web serves none of its ports (80/tcp): make the program listen")
+    assert first.err.startswith("Error: service s_web serves none of its ports (80/tcp): nothing listens there")
     assert "s_web (http://127.0.0.1:8080) is DOWN: no task listens on its ports.\n" in first.err
-    when_watched(cluster, monkeypatch, becomes_ready)
     second = deploy(2, never_listens)
     assert (second.status, second.out.splitlines()[-1]) == (0, "Deployed s in 0.0 s")
     assert second.err.startswith("Warning: service s_web serves none of its ports")
+    assert deploy(2).err == second.err
+
+
+def test_a_slow_program_may_open_its_port_after_its_task_has_become_ready(deploy, cluster, monkeypatch):
+    def opens_its_port(rollout):
+        cluster.put(replace(rollout.new_tasks[0], closed_ports=()))
+        return ""
+
+    monkeypatch.setattr(watcher, "_LISTENER_POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(watcher, "other_listeners", opens_its_port)
+    done = deploy(1, never_listens)
+    assert (done.status, "s_web: nothing listens on its ports; waiting up to 90 s more\n" in done.out) == (0, True)
+
+
+def test_a_crash_while_other_services_are_awaited_is_noticed(deploy, cluster, monkeypatch):
+    finish = watcher.RolloutWatcher._finish
+
+    def crash_afterwards(self, rollout):
+        finish(self, rollout)
+        if self.name == "s_web":
+            crash(cluster, rollout.service)
+            set_status(cluster, rollout.service, UpdateState.PAUSED, "paused")
+
+    monkeypatch.setattr(watcher.RolloutWatcher, "_finish", crash_afterwards)
+    assert deploy(1).status == 1
 
 
 def test_the_failure_of_another_service_says_that_the_site_is_up(deploy, manager, cluster):

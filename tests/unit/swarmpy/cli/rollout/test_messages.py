@@ -65,6 +65,19 @@ def test_a_start_of_ordinary_length_gets_no_notice():
     assert timeline(starting, 11)[0][:2] == (10, "web.1: nothing listens on port 80 yet")
 
 
+def test_a_task_that_has_begun_to_listen_is_not_reported_as_slow():
+    tracker = NoticeTracker(PortBaseline())
+    reasons = ["nothing listens"] * 8 + ["listening, and in probation"] * 5
+    snapshots = (rollout(task(2, 1, **{**STARTING, "not_ready_reason": reason})) for reason in reasons)
+    assert not any(tracker.update(one, second) for second, one in enumerate(snapshots))
+
+
+def test_a_task_that_passes_its_check_without_a_port_that_was_served_is_reported():
+    loopback = task(2, 1, **CLOSED, status_reason=Reason.LISTENS_ELSEWHERE, message="it listens on 127.0.0.1:80")
+    ((second, problem, outlook),) = timeline(rollout(*OLD, loopback))
+    assert (second, "127.0.0.1:80" in problem, "the update fails in" in outlook) == (3, True, True)
+
+
 def test_a_port_that_was_never_served_is_not_said_to_fail_the_update():
     (_, _, outlook), *_ = timeline(rollout(task(1, 1, **CLOSED), task(2, 1, **ELSEWHERE)))
     assert outlook == "  The previous version is not serving. To give up now, run `swarmpy service rollback web`."
