@@ -38,3 +38,9 @@ async def test_a_canary_is_paused_aborted_and_promoted():
         failure = await service("update -q --env-add V=4 web --before-update", "/bin/sh -c 'echo no; exit 3'", status=1)
         assert "  | no\nrolled back to version 4; the update's before-update command was not kept" in failure
         assert await environment() == ["V=3"]
+
+        crash = "/bin/sh -c 'echo Traceback; echo password $PW; exit 3'"
+        flags = "--update-canary 0 --update-monitor 1s --update-failure-action rollback"
+        failure = await service(f"update -q {flags} --env-add PW=hunter22 web --args", crash, status=1)
+        assert "  | Traceback\n  | password <hidden>\nweb is up: the previous version (" in failure
+        assert "serves with 3 of 3 tasks" in failure

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarmpy.client.rollout import Rollout
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -37,8 +37,10 @@ async def quote_task(client: Client, service_name: str, task: Task) -> list[str]
     name = f"{service_name}.{task.place}"
     try:
         lines = await client.quote_logs(task.id)
-    except SwarmError as error:  # a role without logs, or managers of an older release
-        return [f"The log of {name} cannot be shown: {error.message}"]
+    except SwarmError as error:
+        if error.code is Code.PERMISSION_DENIED:
+            return [f"The log of {name} cannot be shown: {error.message}"]
+        return [f"For the log of {name}, run `swarmpy service logs {task.id}`."]  # older managers cannot mask it
     if not lines:
         return [f"No output of {name} was found."]
     heading = f"Last lines of {name} (all of them: `swarmpy service logs {task.id}`):"

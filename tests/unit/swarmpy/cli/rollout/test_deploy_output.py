@@ -137,9 +137,16 @@ def test_a_failure_is_explained_once_the_automatic_rollback_has_restored_the_ser
     ]
 
 
-def test_a_log_that_may_not_be_read_does_not_hide_the_failure(deploy, monkeypatch):
+@pytest.mark.parametrize(
+    ("code", "said"),
+    [
+        (Code.PERMISSION_DENIED, "The log of s_web.1 cannot be shown: anna may not read logs"),
+        (Code.NOT_SUPPORTED, "For the log of s_web.1, run `swarmpy service logs task"),
+    ],
+)
+def test_a_log_that_cannot_be_quoted_does_not_hide_the_failure(deploy, monkeypatch, code, said):
     async def refuse(self, ref):
-        raise SwarmError(Code.PERMISSION_DENIED, "anna may not read logs")
+        raise SwarmError(code, "anna may not read logs")
 
     def pauses(cluster, service):
         crash(cluster, service)
@@ -147,10 +154,7 @@ def test_a_log_that_may_not_be_read_does_not_hide_the_failure(deploy, monkeypatc
 
     monkeypatch.setattr("swarmpy.client.Client.quote_logs", refuse)
     deploy(1)
-    assert deploy(2, pauses).err.splitlines()[:2] == [
-        "Error: service s_web: paused",
-        "The log of s_web.1 cannot be shown: anna may not read logs",
-    ]
+    assert deploy(2, pauses).err.startswith(f"Error: service s_web: paused\n{said}")
 
 
 def test_a_service_that_serves_no_port_fails_unless_it_served_none_before(deploy, cluster, monkeypatch):

@@ -51,12 +51,12 @@ def hangs(cluster, service):
 
 def release(manager, cluster, services, outcomes, flags=""):
     """Deploy two releases of a stack, and return the second result. `outcomes` has what its updates do, by name."""
-    for tag, settles in (("1", {}), ("2", outcomes)):
+    for tag, settles, options in (("1", {}, "--detach"), ("2", outcomes, flags)):
         cluster.settle = lambda cluster, one, settles=settles: settles.get(one.name[2:], succeeds)(cluster, one)
         manager.stdin = json.dumps(
             {"services": {name: {"image": f"x:{tag}", **keys} for name, keys in services.items()}}
         )
-        done = manager(f"swarmpy stack deploy --resolve-image never -q {flags} -c - s")
+        done = manager(f"swarmpy stack deploy --resolve-image never -q {options} -c - s")
     return done
 
 
