@@ -66,6 +66,10 @@ LAYERS: Final = {
 # Modules without side effects: no event loop, clock, randomness, files or network.
 PURE: Final = (
     "swarmpy/model",
+    "swarmpy/cli/rollout/notices.py",
+    "swarmpy/cli/rollout/ports.py",
+    "swarmpy/cli/rollout/status.py",
+    "swarmpy/client/early_exits.py",
     "swarmpy/dashboard/ansi.py",
     "swarmpy/dashboard/charts.py",
     "swarmpy/dashboard/mirror.py",
