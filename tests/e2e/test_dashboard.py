@@ -15,6 +15,7 @@ from yarl import URL
 from scripts.cluster import Cluster, until
 from scripts.cluster.dashboard import run_dashboard
 from swarmpy.client import ConfigSpec, ContainerSpec, Runtime, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.dashboard.time_zones import COOKIE as ZONE_COOKIE
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import Availability
 from tests.support.browser import isolated_browser, terminal_screen
@@ -202,7 +203,7 @@ async def test_edit_environment_with_a_preview(site, page):
     await page.get_by_label("Variables").fill("MODE=slow")
     await page.get_by_role("button", name="Preview").click()
     await expect(page.locator(".diff ins")).to_have_text("slow")
-    await page.get_by_label("Variables").fill(f"MODE={MARKUP[1:]}")
+    await page.get_by_label("Variables").fill(f'# a comment\nMODE="{MARKUP[1:]}"')
     await page.get_by_role("button", name="Preview").click()
     await page.get_by_role("button", name="Apply").click()
     await expect(page.locator("#environment dd")).to_have_text(MARKUP[1:])
@@ -277,7 +278,7 @@ async def test_policy_blocks_inline_scripts(site, page):
     async with page.expect_console_message(lambda message: "Content Security Policy" in message.text):
         await page.evaluate("document.body.append(Object.assign(document.createElement('script'), {text: 'ran = 1'}))")
     assert await page.evaluate("window.ran") is None
-    assert await page.evaluate("document.cookie") == ""
+    assert await page.evaluate("document.cookie.split('; ').map((one) => one.split('=')[0])") == [ZONE_COOKIE]
     site.errors.clear()
 
 

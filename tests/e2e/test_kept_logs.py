@@ -114,18 +114,18 @@ async def test_search_does_not_silently_find_less_than_was_asked_for(swarm):
 
 
 async def test_follow_shows_context_up_to_the_last_words_and_ends_with_the_service(swarm):
-    text = "trap 'echo bye; echo Traceback; exit' TERM; seq 3; echo Traceback; seq 4 6; sleep 1000 & wait"
-    await swarm.create(script("failing", text))
-    await wait_for_lines(swarm, "failing", 7)
-    lines = []
-    async with asyncio.timeout(30):
-        async for batch in swarm.client.search_logs("failing", grep="Traceback", before=2, after=1, follow=True):
+    text = "trap 'sleep 1; echo bye; echo Traceback; exit' TERM; seq 3; echo Traceback; seq 4 6; sleep 1000 & wait"
+    await swarm.create(in_stack("x", script("web", text)))
+    await wait_for_lines(swarm, "x_web", 7)
+    lines, token = [], await swarm.client.tokens.create("follower", grants=[grant("log-reader", "x")])
+    async with asyncio.timeout(30), Client.connect_to(swarm.manager.address, token.text) as reader:
+        async for batch in reader.search_logs(stack="x", grep="Traceback", before=2, after=1, follow=True):
             lines += [("--" * line.starts_group) + line.data.decode() for line in batch.lines]
             if batch.caught_up:
-                await swarm.client.services.remove("failing")
+                await swarm.client.services.remove("x_web")
     assert lines == ["--2", "3", "Traceback", "4", "--6", "bye", "Traceback"]
-    found = await swarm.manager.cli("service", "logs", "--raw", "--grep", "Traceback", "-C1", "-A0", "-f", "failing")
-    assert (found.out, "failing was removed" in found.err) == ("3\nTraceback\n--\nbye\nTraceback\n", True)
+    found = await swarm.manager.cli("service", "logs", "--raw", "--grep", "Traceback", "-C1", "-A0", "-f", "x_web")
+    assert (found.out, "x_web was removed" in found.err) == ("3\nTraceback\n--\nbye\nTraceback\n", True)
 
 
 async def test_name_of_a_removed_service_wins_over_an_id_that_starts_with_it(swarm):
