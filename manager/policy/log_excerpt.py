@@ -19,7 +19,7 @@ def excerpt(lines: Sequence[str]) -> tuple[str, ...]:
     """
     start = max(0, len(lines) - LAST_LINES)
     found = next((number for number in range(start) if _EXCEPTION.match(lines[number])), None)
-    if found is None:
+    if found is None or lines[found] in lines[start:]:
         return tuple(lines[start:])
     gap = [f"[{start - found - 1} more lines]"] if start > found + 1 else []
     return (*lines[max(0, found - _CONTEXT_LINES) : found + 1], *gap, *lines[start:])

@@ -69,7 +69,7 @@ MISTAKES: Final[Mapping[str, Edit]] = {  # first those that fail only at the upd
     "missing-variable": Edit("compose.yaml", "SECRET_KEY", "SECRETKEY", "KeyError: 'SECRET_KEY'"),
     "database-unreachable": Edit("settings.py", "import os", _CONNECT, "Connection refused"),
     "wrong-module": Edit("Dockerfile", '"wsgi"', '"shop.wsgi"', "No module named 'shop'"),
-    "misspelled-command": Edit("Dockerfile", '"gunicorn"', '"gunicron"', "gunicron"),
+    "misspelled-command": Edit("Dockerfile", '"gunicorn"', '"gunicron"', "command not found"),
     "memory-limit": Edit("compose.yaml", "    build: .\n", "    build: .\n    mem_limit: 12m\n", "memory"),
 }
 

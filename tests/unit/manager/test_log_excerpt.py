@@ -8,6 +8,7 @@ TAIL = [f"line {number}" for number in range(LAST_LINES)]
 def test_only_the_last_lines_are_quoted():
     assert excerpt(["starting", "  raise KeyError(name)", *TAIL]) == tuple(TAIL)
     assert excerpt(["KeyError: 'X'", "exiting"]) == ("KeyError: 'X'", "exiting")
+    assert len(excerpt(["KeyError: 'X'", *TAIL, "KeyError: 'X'"])) == LAST_LINES
 
 
 def test_the_first_exception_is_quoted_even_if_it_has_scrolled_away():
