@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy, first_monitor_s
 from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.release_progress import awaited_action
 from swarmpy.model.release_status import ReleaseAction
@@ -26,6 +26,8 @@ READY_TIMEOUT_S: Final = 600.0
 """How long the tasks of a service may take to become ready, beyond the service's own deadline."""
 RECOVERY_S: Final = 86_400.0
 """How long a failed deploy can still succeed, because its update is resumed or its nodes join."""
+MAX_RESTARTS: Final = 3
+"""After this many restarts in a row, a task counts as failing until it stays up."""
 MAX_URLS: Final = 10
 
 _PRECEDENCE: Final = (
@@ -104,10 +106,10 @@ def _judge_service(
         return _Verdict(DeployResult.ROLLED_BACK, f"{service.name}: {undone.message}")
     last = own[-1]
     if last is current:
-        return _judge_current(view, deploy, entry, service, current, now_s)
+        return _judge_current(view, deploy, service, current, now_s)
     if last.outcome in (VersionOutcome.FAILED, VersionOutcome.PAUSED):
         return _Verdict(DeployResult.FAILED, f"{service.name}: {last.message}")
-    is_first = entry.is_changed and last.number == 1  # it had no rollout, so its outcome proves nothing
+    is_first = service.created_at >= deploy.created_at and last.number == 1  # its outcome proves nothing
     if last.outcome is VersionOutcome.COMPLETED and not is_first:
         return _SUCCEEDED
     return _replaced(view, deploy, service, versions[len(own)])
@@ -122,7 +124,7 @@ def _replaced(view: StoreView, deploy: StackDeploy, service: Service, successor:
 
 
 def _judge_current(
-    view: StoreView, deploy: StackDeploy, entry: DeployedService, service: Service, current: HistoryEntry, now_s: float
+    view: StoreView, deploy: StackDeploy, service: Service, current: HistoryEntry, now_s: float
 ) -> _Verdict:
     if service.spec.mode.schedule is not None:
         return _SUCCEEDED
@@ -133,29 +135,28 @@ def _judge_current(
         return _Verdict(DeployResult.FAILED, message, is_final=False)
     if service.spec.mode.kind.is_job:
         return _SUCCEEDED
-    is_overdue = now_s > deploy.updated_at + READY_TIMEOUT_S + service.spec.release.deadline_s
-    # The orchestrator monitors the tasks of an update, but not those of a new service.
-    is_new = entry.is_changed and not service.update_status.completed_at and not is_overdue
-    working, desired = _count_working(view, service, now_s - service.spec.update.monitor_s if is_new else None)
-    if working >= desired:
+    return _judge_tasks(view, deploy, service, now_s)
+
+
+def _judge_tasks(view: StoreView, deploy: StackDeploy, service: Service, now_s: float) -> _Verdict:
+    """Judge a service without an open update. The orchestrator monitors an update, but not a new service."""
+    spec, tasks = service.spec, view.find(TASKS, "service_id", service.id)
+    is_new = service.created_at >= deploy.created_at and service.spec_version == 1
+    is_overdue = now_s > deploy.updated_at + READY_TIMEOUT_S + spec.release.deadline_s
+    ready = [task for task in tasks if task.is_endpoint]
+    is_public = spec.routes or any(port.publish for port in spec.endpoint.ports)
+    if is_new and is_public and ready and all(task.serves_no_port for task in ready):
+        return _Verdict(DeployResult.FAILED, f"{service.name} serves none of its ports", is_final=False)
+    if is_new and not is_overdue:  # `ready_since` is by a worker's clock, which must not delay the result forever
+        ready = [task for task in ready if task.ready_since + first_monitor_s(spec) <= now_s]
+    slots = {task.place for task in ready}
+    if spec.task.restart.condition is not RestartCondition.ANY:
+        current = (task for task in tasks if task.spec_version == service.spec_version)
+        slots.update(task.place for task in current if task.state is TaskState.COMPLETE)
+    desired = count_tasks(service, tasks, lambda node_id: view.get(NODES, node_id), lambda: view.all(NODES)).desired
+    if len(slots) >= desired:
         return _SUCCEEDED
-    result = DeployResult.FAILED if is_overdue else DeployResult.IN_PROGRESS
-    return _Verdict(result, f"{service.name}: {working} of {desired} tasks are working", is_final=False)
-
-
-def _count_working(view: StoreView, service: Service, ready_by: float | None) -> tuple[int, int]:
-    """Return the number of slots that serve or have finished their work, and the desired number.
-
-    Args:
-        ready_by: a task counts only if it has been ready since this Unix time.
-    """
-    tasks = view.find(TASKS, "service_id", service.id)
-    may_finish = service.spec.task.restart.condition is not RestartCondition.ANY
-    slots = {
-        task.place
-        for task in tasks
-        if (task.is_endpoint and not task.serves_no_port and (ready_by is None or task.ready_since <= ready_by))
-        or (may_finish and task.state is TaskState.COMPLETE and task.spec_version == service.spec_version)
-    }
-    counts = count_tasks(service, tasks, lambda node_id: view.get(NODES, node_id), lambda: view.all(NODES))
-    return len(slots), counts.desired
+    message = f"{service.name}: {len(slots)} of {desired} tasks are up"
+    if any(task.restarts >= MAX_RESTARTS for task in tasks if task.is_wanted and task.place not in slots):
+        return _Verdict(DeployResult.FAILED, f"{message}, and the others keep failing", is_final=False)
+    return _Verdict(DeployResult.FAILED if is_overdue else DeployResult.IN_PROGRESS, message, is_final=False)

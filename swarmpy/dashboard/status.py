@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from swarmpy.dashboard.mirror import ClusterMirror
+from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import PATTERN_COUNT, SEPARATE_AFTER_S, recent_failures
 from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.job import Run
@@ -63,6 +64,14 @@ _OUTCOME_COLORS: Final = {
     VersionOutcome.SUPERSEDED: BadgeColor.IDLE,
     VersionOutcome.FAILED: BadgeColor.BAD,
 }
+_DEPLOY_COLORS: Final = {
+    DeployResult.IN_PROGRESS: BadgeColor.BUSY,
+    DeployResult.SUCCEEDED: BadgeColor.GOOD,
+    DeployResult.FAILED: BadgeColor.BAD,
+    DeployResult.ROLLED_BACK: BadgeColor.BAD,
+    DeployResult.SUPERSEDED: BadgeColor.IDLE,
+    DeployResult.INTERRUPTED: BadgeColor.WARN,
+}
 _RUN_BADGES: Final = {
     RunState.ACTIVE: Badge(BadgeColor.BUSY, "Running"),
     RunState.COMPLETE: Badge(BadgeColor.GOOD, "Complete"),
@@ -100,6 +109,10 @@ def version_badge(entry: HistoryEntry) -> Badge:
     if entry.number == 1 and entry.outcome is VersionOutcome.COMPLETED:  # it had no rollout that could have failed
         return Badge(BadgeColor.IDLE, "Created")
     return Badge(_OUTCOME_COLORS[entry.outcome], enum_name(entry.outcome).replace("-", " ").capitalize())
+
+
+def deploy_badge(result: DeployResult) -> Badge:
+    return Badge(_DEPLOY_COLORS[result], result.label.capitalize())
 
 
 def run_badge(run: Run) -> Badge:

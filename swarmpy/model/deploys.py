@@ -6,9 +6,12 @@ from typing import Final, Self
 
 from swarmpy.model.base import Model
 from swarmpy.model.service import SourceRevision
+from swarmpy.model.spec import ServiceSpec, UpdateConfig
 
 MAX_DEPLOYS: Final = 20
 """The number of deploys in a stack's history."""
+NEW_SERVICE_MONITOR_S: Final = 10.0
+"""A server may open its port and crash seconds later, once it has loaded the application."""
 
 
 class DeployResult(enum.IntEnum):
@@ -89,6 +92,11 @@ class StackDeploy(Model, frozen=True):
         """Return whether two deploys of a stack concern a common service. A whole deploy concerns all of them."""
         names = {service.name for service in self.services}
         return not (self.is_partial and other.is_partial) or any(one.name in names for one in other.services)
+
+
+def first_monitor_s(spec: ServiceSpec) -> float:
+    """Return how long the tasks of a new service must stay up for its deploy to succeed."""
+    return NEW_SERVICE_MONITOR_S if spec.update.monitor_s == UpdateConfig().monitor_s else spec.update.monitor_s
 
 
 def superseded_message(later: StackDeploy) -> str:

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from ipaddress import ip_address
+from typing import Final
 
 from yarl import URL
 
-from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, Transport
+from swarmpy.model.endpoints import WILDCARD_ADDRESS, AppProtocol, PublishMode, ServicePort, Transport
 from swarmpy.model.node import Node
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
+
+_TLS_PORTS: Final = frozenset({443, 8443})
+_NON_HTTP_PORTS: Final = frozenset(
+    {21, 22, 25, 53, 389, 465, 587, 993, 1025, 1433, 1883, 2222, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017}
+)
+"""Target ports of well-known other protocols. Any other TCP port is assumed to serve HTTP."""
 
 
 def route_url(route: RouteSpec, edge: EdgeSpec) -> str:
@@ -23,23 +30,38 @@ def route_url(route: RouteSpec, edge: EdgeSpec) -> str:
         return ""
 
 
+def port_url(port: ServicePort, host: str) -> str:
+    """Return the URL of a published port on `host`, or only its address if it does not seem to serve HTTP."""
+    host = host if port.address in ("", "0.0.0.0", "::") else port.address
+    address = f"[{host}]:{port.published}" if ":" in host else f"{host}:{port.published}"
+    if port.transport is Transport.UDP:
+        return f"{address}/udp"
+    if port.target in _NON_HTTP_PORTS and port.app_protocol is not AppProtocol.HTTP:
+        return address
+    return (
+        f"https://{address}".removesuffix(":443")
+        if port.target in _TLS_PORTS
+        else f"http://{address}".removesuffix(":80")
+    )
+
+
 def port_urls(service: Service, nodes: Iterable[Node]) -> list[str]:
-    """Return an HTTP URL on a ready node for each TCP port that the load balancer publishes."""
+    """Return the URL on a ready node for each web port that the load balancer publishes."""
     serving = (node for node in nodes if node.state is NodeState.READY and not node.is_off_mesh)
     any_node = min((node.addr for node in serving if node.addr), default="")
     urls = []
     for port in service.endpoint.ports:
         if port.published and port.transport is Transport.TCP and port.mode is PublishMode.INGRESS:
             host = any_node if port.address in ("", WILDCARD_ADDRESS) else port.address
-            if _is_address(host):
-                urls.append(str(URL.build(scheme="http", host=host, port=port.published)))
+            if _is_address(host) and "://" in (url := port_url(port, host)):
+                urls.append(url)
     return urls
 
 
 def site_urls(services: Iterable[Service], edge: EdgeSpec, nodes: Iterable[Node]) -> list[str]:
     """Return the URLs of services: those of their routes, followed by those of their published ports."""
     services, nodes = list(services), list(nodes)
-    routed = (route_url(route, edge) for service in services for route in service.spec.routes)
+    routed = (route_url(route, edge).removesuffix("/") for service in services for route in service.spec.routes)
     published = (url for service in services if service.endpoint.ports for url in port_urls(service, nodes))
     return list(dict.fromkeys(filter(None, (*routed, *published))))
 

@@ -15,7 +15,6 @@ from swarmpy.cli.stack.preparation import resolve_images
 from swarmpy.client.service_results import SpecCheck
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError
 from swarmpy.model.access import NO_QUOTA, Role, is_granted
-from swarmpy.model.payloads import DataSpec
 from swarmpy.model.quota import quota_on
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.spec_diff.equivalence import are_equivalent
@@ -110,9 +109,14 @@ async def review_stack(
     known = await list_data(client, data)
     payloads, changed_data = await _plan_data(session, client, name, data, known)
     written: list[StackNetwork | StackConfigOrSecret] = [one for one in desired.networks if one.name not in ids]
-    for one in (*written, *changed_data):
+    for one in written:
         if one.spec is not None:
             review.add(one, await _check(client, one.spec))
+    for one in (one for one in changed_data if one.spec is not None):
+        # The data is valid and may be large, so it is sent only to compare it with that of another stack.
+        row = known.get((one.kind.noun, one.name))
+        is_foreign = row is not None and row.spec.labels.get(STACK_LABEL) != name
+        review.add(one, await _check(client, one.spec if is_foreign else msgspec.structs.replace(one.spec, data=b"-")))
     linked = (with_payloads(with_network_ids(one, ids), payloads) for one in desired.services)
     services = {one.spec.name: one for one in await resolve_images(resolver, linked, existing)}
     admitted = await _check_services(client, services, existing, review, prune=prune)
@@ -134,8 +138,6 @@ async def _check(
     client: Client, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, replaced: Sequence[str] = ()
 ) -> SpecCheck:
     """Return the managers' check of a spec, with any validation errors as its conflicts."""
-    if isinstance(spec, DataSpec):
-        spec = msgspec.structs.replace(spec, data=b"-")  # the data is valid and may be large, so it is sent only once
     try:
         return await client.services.check(spec, replaced=replaced)
     except InvalidSpecError as error:

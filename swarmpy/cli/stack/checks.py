@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.bind_mounts import resolve_bind_mounts
-from swarmpy.cli.stack.data import fetch_existing_data
 from swarmpy.cli.stack.discovery import check_discovery
-from swarmpy.cli.stack.networks import check_external
 from swarmpy.cli.stack.preparation import check_volumes
+from swarmpy.cli.stack.review import review_request
 from swarmpy.cli.stack.shared_volumes import check_shared_volumes, with_start_nodes
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.stack.diagnostics import StackDiagnostics
@@ -21,6 +20,8 @@ if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
+    from swarmpy.model.service import Service
+    from swarmpy.stack.order import StackService
 
 
 async def check_stack(
@@ -37,17 +38,23 @@ async def check_stack(
     existing = await list_stack_services(client, name)
     request = await resolve_bind_mounts(session, client, request, existing, found)
     found.raise_if_any()  # the other checks would blame the bind mounts that were not replaced
-    expected = await request.images.expect(client, request.desired)
-    admitted = await admit_stack(session, client, name, expected, request.data, existing, resolver, prune=request.prune)
+    review = await review_request(session, client, request, existing, resolver)
+    review.raise_if_any(name)
     await check_volumes(client, name, request.desired, existing)
-    await fetch_existing_data(client, request.data)
-    if request.desired.networks:
-        check_external(request.desired, await client.networks.list())
-    start_nodes = await check_shared_volumes(session, client, admitted.services, existing, found)
-    await check_discovery(session, client, with_start_nodes(admitted, start_nodes).services, existing, found)
+    after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
+    start_nodes = await check_shared_volumes(session, client, after.services, existing, found)
+    await check_discovery(session, client, with_start_nodes(after, start_nodes).services, existing, found)
     if request.strict:
         found.make_strict()
     found.raise_if_any()
     for warning in format_warnings(found.warnings):
         session.warn(f"Warning: {warning}")
     return replace(request, desired=with_start_nodes(request.desired, start_nodes))
+
+
+def _left_out(request: DeployRequest, existing: Sequence[Service]) -> list[StackService]:
+    """Return the deployed services that the user has not chosen, with the specs that they keep."""
+    chosen = {one.short for one in request.desired.services}
+    specs = {one.name: one.spec for one in existing}
+    others = (one for one in request.whole if one.short not in chosen and one.spec.name in specs)
+    return [replace(one, spec=specs[one.spec.name]) for one in others]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from swarmpy.cli.stack.archives import restorable_parts, send_parts
-from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec import STACK_LABEL, FileReference
 from swarmpy.stack.configs_secrets import DATA_KINDS, SECRET, StackConfigOrSecret, StackConfigOrSecretKind
 from swarmpy.stack.order import StackService
@@ -43,22 +43,6 @@ async def list_data(client: Client, data: Collection[StackConfigOrSecret]) -> di
     return found
 
 
-async def fetch_existing_data(client: Client, data: Collection[StackConfigOrSecret]) -> dict[tuple[str, str], Any]:
-    """Return the result of `list_data`, after checking that it has the stack's external secrets and configs.
-
-    Raises:
-        SwarmError: NOT_FOUND if an external secret or config does not exist.
-    """
-    found = await list_data(client, data)
-    for one in data:
-        if one.spec is None and (one.kind.noun, one.name) not in found:
-            raise not_found(
-                f"{one.kind.noun} {one.name} is declared as external but does not exist: create it first with "
-                f"`swarmpy {one.kind.noun} create {one.name} FILE`"
-            )
-    return found
-
-
 async def apply_data(
     session: Session,
     client: Client,
@@ -72,7 +56,7 @@ async def apply_data(
 
     Args:
         data: the declarations, with their contents loaded.
-        existing: the result of `fetch_existing_data`.
+        existing: the result of `list_data`.
         services: the stack's own service names. They are excluded because the deploy updates them itself.
         planned: if given, do a dry run and append the planned changes to this list.
     """

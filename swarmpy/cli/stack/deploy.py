@@ -18,7 +18,6 @@ from swarmpy.cli.stack.networks import create_networks, list_stack_networks, rem
 from swarmpy.cli.stack.ordering import DeployOrder
 from swarmpy.cli.stack.preparation import drop_disallowed_settings, resolve_images
 from swarmpy.cli.stack.report import describe_sites, repeat_unset_variables, summarize
-from swarmpy.cli.stack.review import review_request
 from swarmpy.cli.stack.state import fetch_stack_state, list_stack_services
 from swarmpy.cli.stack.steps import StepRunner
 from swarmpy.errors import Code, SwarmError
@@ -90,9 +89,6 @@ class _StackDeploy:
 
     async def _check(self) -> None:
         self._request = await check_stack(self._session, self._client, self._request, self._resolver)
-        existing = await list_stack_services(self._client, self._request.name)
-        review = await review_request(self._session, self._client, self._request, existing, self._resolver)
-        review.raise_if_any(self._request.name)
 
     async def _build(self) -> ConvertedStack:
         """Return the stack with an image for each service, after building and uploading those that need it."""

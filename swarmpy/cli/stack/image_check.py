@@ -46,7 +46,7 @@ async def find_missing_images(
         async with limit:
             error = await resolver.look_up(services[0].spec, deployed.get(services[0].spec.name))
         has_build = any(one.short in buildable for one in services)
-        if error is None or image in in_use or not await _is_missing(client, image, error, has_build=has_build):
+        if error is None or image in in_use or not await is_missing(client, image, error, has_build=has_build):
             return
         fix = "add --build to build it" if has_build else "if the nodes can get it, add `--resolve-image never`"
         problem = Problem("task.container.image", error.message)
@@ -58,7 +58,7 @@ async def find_missing_images(
     return found
 
 
-async def _is_missing(client: Client, image: str, error: SwarmError, *, has_build: bool) -> bool:
+async def is_missing(client: Client, image: str, error: SwarmError, *, has_build: bool) -> bool:
     """Return whether a failed lookup means that the tasks cannot start.
 
     Docker Hub denies access to a repository that does not exist. That counts for a name without an owner, which cannot

@@ -12,7 +12,7 @@ import msgspec
 
 from swarmpy.errors import Code, InvalidSpecError, SwarmError
 from swarmpy.model import features
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.deploys import first_monitor_s
 from swarmpy.spec_diff.compose_keys import with_compose_keys
 from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.warning_format import join_words
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.order import StackService
 
-NEW_SERVICE_MONITOR_S: Final = 10.0
-"""A server may open its port and crash seconds later, once it has loaded the application."""
 _CHANGING_ACTIONS: Final = (DeployAction.CREATE, DeployAction.UPDATE, DeployAction.RETRY)
 
 
@@ -154,8 +152,7 @@ class StepRunner:
 
 def _min_monitor_s(step: DeployStep) -> float:
     """Return how long a step's tasks must stay up, if that is longer than the monitor period."""
-    is_default = step.spec is not None and step.spec.update.monitor_s == UpdateConfig().monitor_s
-    return NEW_SERVICE_MONITOR_S if step.action is DeployAction.CREATE and is_default else 0.0
+    return first_monitor_s(step.spec) if step.action is DeployAction.CREATE and step.spec is not None else 0.0
 
 
 def _deploy_id(services: Sequence[StackService]) -> str:

@@ -15,17 +15,19 @@ from swarmpy.dashboard.pages.resources import route_listing
 from swarmpy.dashboard.pages.timeline import service_versions, timeline_values
 from swarmpy.dashboard.service_forms import SETTINGS, environment_text
 from swarmpy.dashboard.spec_changes import spec_changes
-from swarmpy.dashboard.status import Badge, service_badge, stack_badge, update_badge, update_controls
+from swarmpy.dashboard.status import Badge, deploy_badge, service_badge, stack_badge, update_badge, update_controls
+from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import count_restarts
 from swarmpy.model.release_progress import failed_hook, is_retired, promotion_time
 from swarmpy.model.restrictions import keep_restrictions
+from swarmpy.model.route import EdgeSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
 from swarmpy.model.stats import Usage
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import TaskCounts
-from swarmpy.model.urls import port_urls, route_url
+from swarmpy.model.urls import port_urls, route_url, site_urls
 
 TABS: Final = (
     "tasks",
@@ -127,12 +129,28 @@ def stack_detail(view: PageContext, name: str) -> Page:
         "shown": view.paginate(rows),
         "usage": service_usage(view),
         "issues": view.issues_of(*(row.service.id for row in rows)),
+        **_deploy_values(view, name, [row.service for row in rows]),
         "resources": {
             section: by_name(one for one in table.values() if one.spec.labels.get(STACK_LABEL) == name)
             for section, table in tables.items()
         },
     }
     return Page("stack.html", name, values)
+
+
+def _deploy_values(view: PageContext, stack: str, services: list[Service]) -> dict[str, Any]:
+    """Return a stack's URLs, its deploys, and the commit of its last successful deploy or else of its last change."""
+    deploys = view.query(("deploys", stack), lambda client: client.deploys.list(stack), follows_store=True)
+    listing = route_listing(view).value if any(one.spec.routes for one in services) else None
+    live = next((one for one in deploys.value or () if one.result is DeployResult.SUCCEEDED), None)
+    origin = max(services, key=lambda one: one.spec_revision).origin
+    return {
+        "urls": site_urls(services, listing.settings if listing else EdgeSpec(), view.mirror.nodes.values()),
+        "live": live,
+        "source": live.source if live else origin and origin.source,
+        "deploys": deploys,
+        "deploy_rows": [(one, deploy_badge(one.result)) for one in deploys.value or ()],
+    }
 
 
 def service_detail(view: PageContext, ref: str) -> Page:

@@ -11,6 +11,7 @@ from swarmpy.client import Changes, Consensus, ConsensusMember, ListedService, S
 from swarmpy.clock import SystemClock
 from swarmpy.dashboard.server import serve
 from swarmpy.model.config import Config
+from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.network import Network
 from swarmpy.model.node import Node
 from swarmpy.model.route_status import RouteListing
@@ -41,13 +42,14 @@ class FakeClient:
         self.cluster = SimpleNamespace(consensus=self._consensus, issues=returning([]))
         self.stats = SimpleNamespace(**dict.fromkeys(("services", "nodes", "tasks", "history"), returning([])))
         self.routes = SimpleNamespace(list=returning(RouteListing()))
+        self.deploys = self._table(StackDeploy)
         self.recent_events = returning(([], 1))
 
     def _of(self, kind):
         return [row for row in self.rows if isinstance(row, kind)]
 
     def _table(self, kind):
-        async def list_rows():
+        async def list_rows(*args):
             return self._of(kind)
 
         return SimpleNamespace(list=list_rows)

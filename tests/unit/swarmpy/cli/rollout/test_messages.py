@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from swarmpy.cli.rollout.notices import MAX_NOTICES, NoticeTracker
 from swarmpy.cli.rollout.ports import PortBaseline
 from swarmpy.cli.rollout.status import describe_availability, describe_progress
-from swarmpy.cli.rollout.urls import port_url, route_url
 from swarmpy.client.convergence import Convergence
 from swarmpy.model.endpoints import HostPort, ServicePort, TargetPort, Transport
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
@@ -16,6 +15,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceMode, ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
+from swarmpy.model.urls import port_url, route_url
 from swarmpy.reasons import Reason
 
 SPEC = ServiceSpec(name="web", mode=ServiceMode(replicas=2), endpoint=EndpointSpec(ports=(PortSpec(80, 8080),)))
@@ -125,7 +125,7 @@ def test_availability_counts_only_tasks_that_serve(tasks, said):
 
 def test_urls_leave_out_default_ports_and_claim_http_only_where_it_is_likely():
     edge = EdgeSpec(http_port=8000)
-    assert route_url(RouteSpec("a.example", 80), edge) == "https://a.example"
+    assert route_url(RouteSpec("a.example", 80), edge) == "https://a.example/"
     assert route_url(RouteSpec("a.example", 80, "/api", TlsMode.OFF), edge) == "http://a.example:8000/api"
     ports = (
         ServicePort(8000, 80),
