@@ -25,9 +25,10 @@ def route_url(route: RouteSpec, edge: EdgeSpec) -> str:
     """Return the URL of a route, or "" if it has no single host."""
     scheme, port = ("http", edge.http_port) if route.tls is TlsMode.OFF else ("https", edge.https_port)
     try:
-        return "" if "*" in route.host else str(URL.build(scheme=scheme, host=route.host, port=port, path=route.path))
+        url = URL.build(scheme=scheme, host=route.host, port=port, path=route.path)
     except ValueError:
         return ""
+    return "" if "*" in route.host else str(url).removesuffix("/")
 
 
 def port_url(port: ServicePort, host: str) -> str:
@@ -61,7 +62,7 @@ def port_urls(service: Service, nodes: Iterable[Node]) -> list[str]:
 def site_urls(services: Iterable[Service], edge: EdgeSpec, nodes: Iterable[Node]) -> list[str]:
     """Return the URLs of services: those of their routes, followed by those of their published ports."""
     services, nodes = list(services), list(nodes)
-    routed = (route_url(route, edge).removesuffix("/") for service in services for route in service.spec.routes)
+    routed = (route_url(route, edge) for service in services for route in service.spec.routes)
     published = (url for service in services if service.endpoint.ports for url in port_urls(service, nodes))
     return list(dict.fromkeys(filter(None, (*routed, *published))))
 

@@ -21,7 +21,7 @@ async def find_urls(session: Session, client: Client, services: Sequence[Service
     """Return the URLs of the services' routes or, if there are none, of their published ports, web servers first."""
     if routes := [route for service in services for route in service.spec.routes]:
         edge = (await client.cluster.get()).cluster.spec.edge
-        return list(dict.fromkeys(route_url(route, edge).removesuffix("/") or route.address for route in routes))
+        return list(dict.fromkeys(route_url(route, edge) or route.address for route in routes))
     published = [(service, port) for service in services for port in service.endpoint.ports if port.published]
     if not published:
         return []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from bisect import bisect
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import starmap, zip_longest
+from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
 from swarmpy.dashboard.formatting import logs_link
@@ -16,12 +16,13 @@ from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import BadgeColor, version_badge
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.failures import failure_times
-from swarmpy.model.history import HistoryEntry
+from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.hook import hook_job_name
 from swarmpy.model.issues import ClusterIssue, Severity
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.parsing.images import without_digest
+from swarmpy.units import format_duration
 
 LOGS_BEFORE_S: Final = 300
 LOGS_AFTER_S: Final = 60
@@ -29,13 +30,13 @@ SAME_FAILURE_S: Final = 5.0
 """How far apart the times may be that a node and the managers record for one failure."""
 KINDS: Final = {"deploy": "Deploys", "crash": "Failures", "scale": "Scaling", "alert": "Alerts"}
 _CRASH_ACTIONS: Final = ("fail", "oom")
-_DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis")
+_DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis", "hook")
 
 
 class TimelineEntry(NamedTuple):
     """`kind` is a key of `KINDS`, or empty. With a `task_id`, the entry's logs are only that task's.
 
-    With `is_hook`, they are those of the before-update command, which runs as a job of its own.
+    `hook_task_id` is the task of a before-update command, which runs as a job of its own.
     """
 
     at: float
@@ -44,15 +45,16 @@ class TimelineEntry(NamedTuple):
     title: str
     details: str = ""
     task_id: str = ""
-    is_hook: bool = False
+    hook_task_id: str = ""
 
     def logs_url(self, service: str) -> str:
         """Return the log page at this moment. A task's logs are short or end here, so they get no start."""
-        if self.is_hook:
-            return logs_link(service=hook_job_name(service), task=self.task_id, at=f"{self.at:.3f}")
         since = 0 if self.task_id else math.floor(self.at) - LOGS_BEFORE_S
         until = math.ceil(self.at) + LOGS_AFTER_S
         return logs_link(service=service, task=self.task_id, since=since, until=until, at=f"{self.at:.3f}")
+
+    def hook_logs_url(self, service: str) -> str:
+        return logs_link(service=hook_job_name(service), task=self.hook_task_id, at=f"{self.at:.3f}")
 
 
 def service_versions(view: PageContext, service: Service) -> CachedQueryResult[tuple[HistoryEntry, ...]]:
@@ -65,9 +67,13 @@ def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
     all_events, gap = history.value or ([], None)
     events = [one for one in all_events if one.attributes.get("service.id", one.id) == service.id]
     kept = versions.value or ()
+    steps, others = _group_by_version(event_rows(view, events), kept)
     entries = [
-        *starmap(_version_entry, zip_longest(kept, kept[1:])),
-        *filter(None, map(_event_entry, event_rows(view, events))),
+        *(
+            _version_entry(version, previous, steps[version.number])
+            for version, previous in zip_longest(kept, kept[1:])
+        ),
+        *filter(None, map(_event_entry, others)),
         *_stored_failures(view, service, events),
         *_unreported_issues(view.issues_of(service.id), events),
     ]
@@ -76,26 +82,56 @@ def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
     return {"shown": shown, "kinds": KINDS, "gap": gap, "sources": (history, versions)}
 
 
-def _version_entry(version: HistoryEntry, previous: HistoryEntry | None) -> TimelineEntry:
+def _group_by_version(
+    rows: Iterable[EventRow], versions: Sequence[HistoryEntry]
+) -> tuple[dict[int, list[EventRow]], list[EventRow]]:
+    """Return the steps of each version's rollout, oldest first, and the other events. `versions` are newest first."""
+    steps: dict[int, list[EventRow]] = {version.number: [] for version in versions}
+    others = []
+    for row in sorted(rows, key=lambda row: row.event.at):
+        version = next((one for one in versions if one.created_at <= row.event.at), None)
+        if version is not None and _topic(row) in _DEPLOY_ACTIONS:
+            steps[version.number].append(row)
+        else:
+            others.append(row)
+    return steps, others
+
+
+def _topic(row: EventRow) -> str:
+    return row.event.action.partition(":")[0]
+
+
+def _version_entry(version: HistoryEntry, previous: HistoryEntry | None, steps: Sequence[EventRow]) -> TimelineEntry:
+    """Return the one entry of a deploy. Of its steps, it names the last of its command, analysis and rollout."""
+    last = {_topic(step): step for step in steps}
     title = f"Version {version.number} was deployed"
     if version.restored_from:
         title = f"Version {version.number} restored version {version.restored_from}"
-    badge = version_badge(version)
     changed = [change.field for change in spec_changes(previous.spec, version.spec)] if previous else []
     details = (
         without_digest(version.spec.task.container.image),
         f"commit {version.source.short}" if version.source else "",
         f"changed: {', '.join(changed)}" if changed else "",
         version.user and f"by {version.user}",
-        badge.label.lower() + (f": {version.message}" if version.message else "") if badge.is_problem else "",
+        *(last[topic].summary for topic in ("hook", "analysis") if topic in last),
+        _describe_outcome(version, last.get("rollout")),
     )
-    tone = badge.tone if badge.is_problem else BadgeColor.BUSY
-    return TimelineEntry(version.created_at, "deploy", tone, title, " · ".join(filter(None, details)))
+    hook_task_id = last["hook"].event.attributes.get("task", "") if "hook" in last else ""
+    text = " · ".join(filter(None, details))
+    return TimelineEntry(version.created_at, "deploy", version_badge(version).tone, title, text, "", hook_task_id)
+
+
+def _describe_outcome(version: HistoryEntry, rollout: EventRow | None) -> str:
+    if version.outcome is not VersionOutcome.COMPLETED:
+        return ": ".join(filter(None, (version_badge(version).label.lower(), version.message)))
+    if rollout is None or not rollout.event.action.endswith("completed"):
+        return ""
+    return f"{rollout.summary} in {format_duration(max(1, round(rollout.event.at - version.created_at)))}"
 
 
 def _event_entry(row: EventRow) -> TimelineEntry | None:
     """Return the entry for an event, unless it is routine or a version's entry says the same."""
-    event, topic = row.event, row.event.action.partition(":")[0]
+    event, topic = row.event, _topic(row)
     if topic == "update" and "replicas.new" in event.attributes:
         title = f"Scaled from {event.attributes.get('replicas.old', '?')} to {event.attributes['replicas.new']}"
         return TimelineEntry(event.at, "scale", row.tone, title)
@@ -104,17 +140,13 @@ def _event_entry(row: EventRow) -> TimelineEntry | None:
     if event.kind == "task":
         kind, task_id = "crash" if row.tone is BadgeColor.BAD else "", event.id if "node" in event.attributes else ""
         return TimelineEntry(event.at, kind, row.tone, f"{row.name} {row.summary}", row.details, task_id)
-    if topic == "hook" or event.action == "release: hook":
-        task_id = event.attributes.get("task", "")
-        return TimelineEntry(
-            event.at, "deploy", row.tone, f"The service {row.summary}", row.details, task_id, is_hook=True
-        )
     if topic == "alert":
         return TimelineEntry(event.at, "alert", row.tone, event.action.capitalize().replace(":", ""), row.details)
     kind = (
         "deploy" if topic in _DEPLOY_ACTIONS else {"autoscale": "scale", "run: failed": "crash"}.get(event.action, "")
     )
-    return TimelineEntry(event.at, kind, row.tone, f"The {event.kind} {row.summary}", row.details)
+    hook_task_id = event.attributes.get("task", "") if topic == "hook" else ""
+    return TimelineEntry(event.at, kind, row.tone, f"The {event.kind} {row.summary}", row.details, "", hook_task_id)
 
 
 def _stored_failures(view: PageContext, service: Service, events: Sequence[NodeEvent]) -> Iterator[TimelineEntry]:

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 
-from swarmpy.api.v1 import backups_pb2, edge_pb2, restores_pb2, transfers_pb2
+from swarmpy.api.v1 import backups_pb2, deploys_pb2, edge_pb2, restores_pb2, transfers_pb2
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
@@ -17,11 +17,14 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.api.backups import BackupsServicer
+from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.restores import RestoresServicer
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.transfers import TransfersServicer
 from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
+from swarmpy.manager.deploys.loop import DeployTracker
+from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
@@ -70,7 +73,8 @@ class SimulatedCluster:
         self.disks = Disks(self.workers, self.clock)
         self.backup_store = BackupStore(self.workers, self.disks, self.clock)
         self._random_bytes, self._request_ids = random_source(), itertools.count(1)
-        self._api_store = GuardedStore(store, (check_roles, check_changes), ())
+        self._api_store = GuardedStore(store, (check_roles, check_changes), (partial(track_deploys, self.clock),))
+        self._deploys = DeploysServicer(self._api_store, self.clock, self._random_bytes)
         self._control = control_servicer(self._api_store, self.clock, self._random_bytes, store, MANAGER)
         self.raft, self._observer = FakeGroup(), observer
         self.broken_pairs: list[PingResult] = []
@@ -112,6 +116,7 @@ class SimulatedCluster:
             MeshConverter(store, self.raft, clock, self._test_pairs),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.has_reported),
             BackupRunner(store, clock, self.backup_store),
+            DeployTracker(store, clock),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
         )
@@ -153,6 +158,10 @@ class SimulatedCluster:
     async def call(self, caller: Principal, method: str, **fields):
         """Call the control API as a user. Structs in `fields` must be converted already."""
         return await self._call(self._control, caller, f"Control/{method}", getattr(pb, f"{method}Request")(**fields))
+
+    async def call_deploys(self, caller: Principal, method: str, **fields):
+        request = getattr(deploys_pb2, f"{method}Request")(**fields)
+        return await self._call(self._deploys, caller, f"Deploys/{method}", request)
 
     async def call_transfers(self, caller: Principal, method: str, **fields):
         request = getattr(transfers_pb2, f"{method}Request")(**fields)

@@ -80,6 +80,7 @@ class Model:
     excused: volumes that a task may leave behind, because a command warned of it or their node was lost.
     left_behind: services that run without their data, and whose users have not acknowledged that.
     waits: by service, the client that waits for the latest command.
+    doomed: the ids of the stack deploys that must never be listed as a success.
     violations: what observers noticed inside the control loops, which must not see an exception.
     """
 
@@ -88,6 +89,7 @@ class Model:
     excused: set[str] = field(default_factory=set)
     left_behind: set[str] = field(default_factory=set)
     waits: dict[str, Convergence] = field(default_factory=dict)
+    doomed: set[str] = field(default_factory=set)
     violations: list[str] = field(default_factory=list)
 
 

@@ -21,6 +21,7 @@ from swarmpy.model.states import Availability, FailureAction, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import NODE_NAMES, SimulatedCluster
+from tests.sim.production.deploys import Deploy
 from tests.sim.production.model import ADMIN, DEPLOYER, OPERATOR, SERVICE_NAMES, WEB, LiveSettings, Model
 from tests.sim.production.worker import listening_port
 
@@ -32,6 +33,8 @@ class Operations:
         self.cluster, self.model, self.rng = cluster, model, rng
         self.log: list[str] = []
         self._numbers = itertools.count(1)
+        self._building: Deploy | None = None
+        self._is_overtaken = False
 
     async def create_stack(self) -> None:
         await self._call(ADMIN, "CreateSecret", spec=self._secret())
@@ -54,6 +57,21 @@ class Operations:
         await self._deploy(
             rng.choice([ADMIN, DEPLOYER]), self.model.live.applied_to(spec) if spec.name == WEB else spec
         )
+
+    async def build_slowly(self) -> None:
+        """Start a deploy or, if one is building, let it begin. It must lose if another has begun meanwhile."""
+        if self._building is None:
+            self._building, self._is_overtaken = await Deploy.start(self.cluster, DEPLOYER), False
+            return
+        deploy, self._building, is_refused = self._building, None, False
+        try:
+            await deploy.begin(*SERVICE_NAMES)
+            await deploy.end()
+        except SwarmError as error:
+            if error.code is not Code.OUT_OF_SEQUENCE:
+                raise
+            is_refused = True
+        assert is_refused == self._is_overtaken, "rule 1: the deploy that started later did not win"
 
     async def deploy_again(self) -> None:
         before = self._service()
@@ -181,7 +199,15 @@ class Operations:
 
     async def _deploy(self, caller, spec: ServiceSpec) -> None:
         number = next(self._numbers)
-        await self._update(caller, spec, deploy_id=str(number), auth=to_proto(shop.credentials(number)))
+        deploy, self._is_overtaken = await Deploy.start(self.cluster, caller), True
+        await deploy.begin(spec.name, is_partial=True)
+        is_new = spec.task.container.image != self.cluster.service(spec.name).spec.task.container.image
+        auth, is_killed = to_proto(shop.credentials(number)), self.rng.random() < 0.1
+        response = await self._update(deploy.caller, spec, deploy_id=str(number), auth=auth)
+        if not is_killed:
+            await deploy.end(has_failed=response is None)
+        if is_killed or response is None or (is_new and "crash" in spec.task.container.image):
+            self.model.doomed.add(deploy.caller.in_deploy)
 
     async def _change_live(self, caller, live: LiveSettings) -> None:
         before = self.cluster.service(WEB).spec
@@ -210,7 +236,9 @@ class Operations:
             assert self._specs() == specs, "rule 4: a refused command changed a service"
             return None
         warnings = list(getattr(response, "warnings", ()))
-        if caller is not DEPLOYER:  # what moves a deployer's tasks is a constraint that we add, so no warning will do
+        if (
+            caller.user != DEPLOYER.user
+        ):  # what moves a deployer's tasks is a constraint that we add, so no warning will do
             self.model.excused.update(name for name in self.model.data_nodes if any(name in one for one in warnings))
         subject = ""
         if hasattr(response, "service"):
@@ -240,6 +268,7 @@ class Operations:
 OPERATIONS = {
     Operations.deploy: 6,
     Operations.deploy_again: 2,
+    Operations.build_slowly: 2,
     Operations.change_route: 5,
     Operations.scale: 1,
     Operations.rotate_secret: 1,

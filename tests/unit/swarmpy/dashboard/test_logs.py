@@ -168,6 +168,20 @@ async def test_timeline_merges_its_sources_and_links_to_logs():
     assert "commit 1a2b3c4-dirty" in html
 
 
+async def test_a_deploy_is_one_entry_of_the_timeline():
+    web = Service("s1", ServiceSpec(name="web"))
+    client = FakeClient(web)
+    client.services.history = returning([HistoryEntry("h", "s1", n, web.spec, n * 100.0) for n in (2, 1)])
+    steps = ("rollout: updating", "release: hook", "hook: running", "hook: succeeded", "release: rolling")
+    events = [NodeEvent("service", one, "s1", 200.0 + n, {"task": "t1"}) for n, one in enumerate(steps)]
+    client.recent_events = returning(([*events, NodeEvent("service", "rollout: completed", "s1", 209.0, {})], 1))
+    async with dashboard(client) as (http, _, _), http.get("/services/web?tab=timeline") as response:
+        html = unescape((await response.text()).partition('class="timeline"')[2].partition("</ol>")[0])
+    assert re.findall("<b>(.*?)</b>", html) == ["Version 2 was deployed", "Version 1 was deployed"]
+    assert "completed its before-update command · finished updating in 9s" in html
+    assert "/logs?service=web.before-update&task=t1" in html
+
+
 async def timeline(*events, **cookies):
     client = FakeClient(Service("s1", ServiceSpec(name="web")))
     client.recent_events = returning((events, 1))

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from html.parser import HTMLParser
 from types import SimpleNamespace
 from urllib.parse import quote
@@ -26,6 +27,7 @@ from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverStatus
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.backup import BackupPoint, BackupStatus
 from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
 from swarmpy.model.endpoints import ServicePort, Transport
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.history import HistoryEntry
@@ -39,7 +41,7 @@ from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
 from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import Endpoint, Service, UpdateStatus
+from swarmpy.model.service import Endpoint, Service, SourceRevision, UpdateStatus
 from swarmpy.model.states import ModeKind, MountType, NodeState, TaskState, UpdateState
 from swarmpy.model.stats import NodeStats, RouteStats, ServiceStats, StatsPoint, Usage
 from swarmpy.model.task import Task
@@ -104,6 +106,8 @@ def client_with_markup():
         config,
     )
     client.services.history = returning([HistoryEntry(X, "s1", number, job, user=X, message=X) for number in (2, 1)])
+    deploy = StackDeploy(X, X, user=X, source=SourceRevision(X), subject=X, author=X, message=X, urls=(X,))
+    client.rows.append(replace(deploy, result=DeployResult.SUCCEEDED, is_partial=True, services=(DeployedService(X),)))
     client.configs.get = returning(config)
     routed = RouteStatus("s1", X, route, 1, (CertificateStatus(X, X, X, 1.0, problem=X, fix=X),))
     client.routes.list = returning(RouteListing((routed,), (EdgeNodeStatus("n1", X, X, problems=(X,)),)))
@@ -233,10 +237,21 @@ async def test_each_role_is_offered_what_it_may_do(role, offered):
 def test_routes_and_ports_link_to_their_applications():
     routes = (RouteSpec("a.test", 80, "/api"), RouteSpec("a.test", 80, tls=TlsMode.OFF), RouteSpec("*.a.test", 80))
     urls = [route_url(route, EdgeSpec(http_port=8080)) for route in routes]
-    assert urls == ["https://a.test/api", "http://a.test:8080/", ""]
+    assert urls == ["https://a.test/api", "http://a.test:8080", ""]
     ports = (ServicePort(80, 81), ServicePort(53, 53, Transport.UDP), ServicePort(90))
     nodes = (Node("n1", state=NodeState.DOWN, addr="10.0.0.1"), Node("n2", state=NodeState.READY, addr="fd00::2"))
     assert port_urls(named("web", endpoint=Endpoint(ports=ports)), nodes) == ["http://[fd00::2]:81"]
+
+
+async def test_a_stack_shows_its_urls_and_the_commit_of_its_last_successful_deploy():
+    routed = spec.ServiceSpec("shop_web", {spec.STACK_LABEL: "shop"}, routes=(RouteSpec("shop.test", 80),))
+    failed = StackDeploy("d2", "shop", 2, user="ci", source=SourceRevision("b" * 40), result=DeployResult.ROLLED_BACK)
+    good = StackDeploy("d1", "shop", 1, source=SourceRevision("a" * 40), result=DeployResult.SUCCEEDED)
+    client = FakeClient(Service("s1", routed), failed, good)
+    async with dashboard(client) as (http, _, _), http.get("/stacks/shop") as response:
+        heading, _, rows = (await response.text()).partition('id="deploys"')
+    assert "aaaaaaa" in heading and "bbbbbbb" not in heading and 'href="https://shop.test"' in heading
+    assert re.findall("Rolled back|Succeeded", rows) == ["Rolled back", "Succeeded"]
 
 
 async def test_routes_show_their_rates():

@@ -125,7 +125,7 @@ def test_availability_counts_only_tasks_that_serve(tasks, said):
 
 def test_urls_leave_out_default_ports_and_claim_http_only_where_it_is_likely():
     edge = EdgeSpec(http_port=8000)
-    assert route_url(RouteSpec("a.example", 80), edge) == "https://a.example/"
+    assert route_url(RouteSpec("a.example", 80), edge) == "https://a.example"
     assert route_url(RouteSpec("a.example", 80, "/api", TlsMode.OFF), edge) == "http://a.example:8000/api"
     ports = (
         ServicePort(8000, 80),
