@@ -32,6 +32,7 @@ nav:
           - audit.md
       - Services:
           - stack-files.md
+          - project-files.md
           - deploy-output.md
           - tasks.md
           - releases.md

@@ -29,19 +29,25 @@ _MAX_ARCHIVED_BYTES: Final = 256 * 1024
 
 
 class QuoteMasker:
-    """Masks the output of tasks. It caches the values of a few versions, since large secrets are slow to split."""
+    """Masks the output of tasks. It caches the values of a few versions, since large secrets are slow to split.
 
-    def __init__(self) -> None:
+    Args:
+        with_files: also mask the contents of the service's uploaded files.
+    """
+
+    def __init__(self, *, with_files: bool = True) -> None:
+        self._with_files = with_files
         self._by_version: dict[str, ValueMasker] = {}
 
     def mask(self, view: StoreView, task: Task, output: str) -> str:
         """Return a line of a task's output without its values, or only `HIDDEN` if those can no longer be read."""
         if not output:
             return output
-        masker = self._by_version.pop(task.service_version_id, None) or _read_values(view, task.service_version_id)
+        version_id = task.service_version_id
+        masker = self._by_version.pop(version_id, None) or _read_values(view, version_id, with_files=self._with_files)
         if masker is None:
             return HIDDEN
-        self._by_version[task.service_version_id] = masker
+        self._by_version[version_id] = masker
         if len(self._by_version) > _MAX_CACHED_VERSIONS:
             del self._by_version[next(iter(self._by_version))]
         return masker.mask(output)
@@ -60,9 +66,9 @@ class QuoteMasker:
         return status
 
 
-def masked_lines(view: StoreView, task: Task, lines: Iterable[str]) -> tuple[str, ...]:
+def masked_lines(view: StoreView, task: Task, lines: Iterable[str], *, with_files: bool = True) -> tuple[str, ...]:
     """Return lines of a task's output without its values."""
-    quotes = QuoteMasker()
+    quotes = QuoteMasker(with_files=with_files)
     return tuple(quotes.mask(view, task, line) for line in lines)
 
 
@@ -75,7 +81,7 @@ def masked_message(view: StoreView, task_id: str, error: SwarmError) -> str:
     return outcome + separator + (HIDDEN if task is None else QuoteMasker().mask(view, task, output))
 
 
-def _read_values(view: StoreView, version_id: str) -> ValueMasker | None:
+def _read_values(view: StoreView, version_id: str, *, with_files: bool) -> ValueMasker | None:
     version = view.get(SERVICE_VERSIONS, version_id)
     if version is None:
         return None
@@ -86,7 +92,7 @@ def _read_values(view: StoreView, version_id: str) -> ValueMasker | None:
             return None
         values.append(data.decode(errors="replace"))
     capacity_bytes = _MAX_ARCHIVED_BYTES
-    for part, *others in archives(container).values():
+    for part, *others in archives(container).values() if with_files else ():
         if (data := _read_secret(view, part.payload)) is None:
             return None
         entries = [] if others else _small_archive(data, capacity_bytes)

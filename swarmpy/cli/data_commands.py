@@ -21,8 +21,10 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.configs_secrets import config_document, secret_document
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
+from swarmpy.errors import invalid
 from swarmpy.model.config import MAX_CONFIG_BYTES, Config, ConfigSpec
 from swarmpy.model.labels import parse_label_filters
+from swarmpy.model.payloads import ARCHIVE_LABEL
 from swarmpy.model.secret import MAX_SECRET_BYTES, Secret, SecretSpec
 from swarmpy.parsing.data import read_data, read_data_file
 from swarmpy.parsing.pairs import parse_labels
@@ -195,6 +197,8 @@ def _update_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
         async def work(client: Client) -> None:
             api = kind.calls(client)
             current = await api.get(ref)
+            if source := current.spec.labels.get(ARCHIVE_LABEL):
+                raise invalid(f"{noun} {current.name} holds {source!r}: edit that, and run `swarmpy stack deploy`")
             spec = msgspec.structs.replace(current.spec, data=data)
             updated = await api.update(current.id, spec, again=True)
             latest = getattr(updated, noun)

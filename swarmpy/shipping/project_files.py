@@ -258,7 +258,7 @@ def _is_below(relative: str, directories: Collection[str]) -> bool:
 
 
 def _link_error(link: str, target: str) -> SwarmError:
-    return invalid(f"a symbolic link takes {link} out of the project, to {printable(target)}: replace it with a copy")
+    return invalid(f"a symbolic link takes {link} out of the project, to {printable(target)}: remove it, or use a copy")
 
 
 def _limit_error(amount: str, shares: Counter[str], tracked: TrackedFiles | None) -> SwarmError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import random
 import shlex
@@ -14,7 +15,8 @@ import pytest_asyncio
 from scripts.cluster.node import PROGRAM
 from scripts.cluster.polling import until
 from tests.support.builders import commit_all
-from tests.support.overlay_swarm import IMAGE, OverlaySwarm
+from tests.support.images import busybox_image, write_layout_tar
+from tests.support.overlay_swarm import OverlaySwarm, load_images
 from tests.support.projects import write_files
 
 pytestmark = [
@@ -25,6 +27,8 @@ pytestmark = [
 ]
 
 USER_PORT = 2376
+IMAGE = "localhost:1/box:1"
+DEPLOY = "stack deploy --resolve-image never -c"
 COMPOSE = f"""
 services:
   web:
@@ -59,6 +63,9 @@ FILES = {
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def swarm():
     async with OverlaySwarm(2) as running:
+        write_layout_tar(running.root / "box.tar", {IMAGE: busybox_image()})
+        for node in running.nodes:
+            await load_images(node, running.root / "box.tar")
         await running.manager.cli("swarm", "update", f"--user-port={USER_PORT}")
         await until(lambda: USER_PORT in running.manager.listening_ports(), what="the user port is open")
         yield running
@@ -88,14 +95,14 @@ async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
     (files / "key").chmod(0o600)
     (files / "link").symlink_to("a dir/é.txt")
     commit_all(files)
-    run, deploy = await laptop(swarm, tmp_path, "--role=deployer", "--stack=shop"), "stack deploy -c compose.yaml shop"
+    run, deploy = await laptop(swarm, tmp_path, "--role=deployer", "--stack=shop"), f"{DEPLOY} compose.yaml shop"
 
     async def in_task(script):
         (task,) = await swarm.running("shop_web", 1)
         done = swarm.run_in(task, "sh", "-c", script)
         return done.stdout + done.stderr
 
-    assert "Sent . (8 tracked files), ./key, ./empty and ./site (1 file)" in await run(deploy)
+    assert "read-only: . (8 tracked files), ./key, ./empty and ./site (1 file)" in await run(deploy)
     assert await in_task("cat /app/link /app/conf/key /etc/empty /tmp/*") == "accentprivatebuilt"
     assert await in_task("stat -c '%u %a %s' /app/conf/key /app/big") == "1000 600 7\n0 644 1200000\n"
     assert "Read-only file system" in await in_task("touch /app/new")
@@ -104,7 +111,7 @@ async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
     assert len(await swarm.client.services.history("shop_web")) == 1
 
     (files / "version").write_text("2")
-    assert "Sent . (8 tracked files) in" in await run(f"{deploy} --prune")
+    assert "read-only: . (8 tracked files)\n" in await run(f"{deploy} --prune")
     assert await in_task("cat /app/version") == "2"
     await run("stack rollback shop")
     assert await in_task("cat /app/version") == "1"
@@ -116,14 +123,14 @@ async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
 
 async def test_the_nodes_are_asked_for_paths(swarm, tmp_path):
     shared = write_files(tmp_path / "shared", {"data/state": "kept"})
-    service = f"{{image: '{IMAGE}', network_mode: none, stop_signal: SIGKILL, command: sleep 1000, volumes: [%s]}}"
-    (shared / "compose.yaml").write_text("services: {db: %s}" % service % "./data:/data")  # noqa: UP031  # YAML has braces
-    write_files(tmp_path / "files", {"compose.yaml": "services: {db: %s}" % service % "./pg:/a, /no/such:/b"})  # noqa: UP031
+    service = {"image": IMAGE, "network_mode": "none", "stop_signal": "SIGKILL", "command": "sleep 1000"}
+    for directory, volumes in ((shared, ["./data:/data"]), (tmp_path / "files", ["./pg:/a", "/no/such:/b"])):
+        write_files(directory, {"compose.yaml": json.dumps({"services": {"db": {**service, "volumes": volumes}}})})
     run = await laptop(swarm, tmp_path, "--role=admin")
 
-    refused = await run("stack deploy -c compose.yaml wiki", status=1)
+    refused = await run(f"{DEPLOY} compose.yaml wiki", status=1)
     assert "write `- pg:/a`" in refused and "no node has /no/such" in refused
-    await run(f"stack deploy -d -c {shared}/compose.yaml wiki")
+    await run(f"{DEPLOY} {shared}/compose.yaml -d wiki")
     (task,) = await swarm.running("wiki_db", 1)
     assert swarm.run_in(task, "mv", "/data/state", "/data/moved").returncode == 0
     assert (shared / "data/moved").read_text() == "kept"

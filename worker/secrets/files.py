@@ -114,6 +114,11 @@ class TaskSecretAndConfigFiles:
         """Return the directory that holds a task's files, laid out by their target paths."""
         return self._store.directory(task_id)
 
+    async def delete_unpacked(self, task_id: str) -> None:
+        """Delete a stopped task's unpacked files, of which there may be too many for `release` on the event loop."""
+        if self._store.has_trees(task_id):
+            await run_to_completion(asyncio.to_thread(self._store.delete_trees, task_id))
+
     def release(self, task_id: str) -> None:
         """Delete a stopped task's files and any payloads that are now unused. Do nothing for an unknown task."""
         self._store.release(task_id)

@@ -34,7 +34,7 @@ _log = structlog.get_logger()
 
 
 class SecretAndConfigDataStore:
-    """Stores secret and config data on a node. Calls block, but are fast: the files are in memory and at most 1 MB
+    """Stores secret and config data on a node. Calls block, but most are fast: the files are in memory and at most 1 MB
     each.
     """
 
@@ -148,6 +148,14 @@ class SecretAndConfigDataStore:
                 temporary.rename(trees)
         return {target: trees / str(number) for number, target in enumerate(archives)}
 
+    def has_trees(self, task_id: str) -> bool:
+        return (self._trees / task_id).exists()
+
+    def delete_trees(self, task_id: str) -> None:
+        """Delete what `unpack` has created, even in part. Slow: use a thread."""
+        for name in (task_id, f".{task_id}"):
+            shutil.rmtree(self._trees / name, ignore_errors=True)
+
     def release(self, task_id: str) -> None:
         """Delete a task's files and any payloads that are now unused. Do nothing for an unknown task."""
         task = self.directory(task_id)
@@ -183,8 +191,8 @@ class SecretAndConfigDataStore:
         return wanted
 
     def _delete_task_files(self, task_id: str) -> None:
-        for optional in (self._used / task_id, self._trees / task_id, self._trees / f".{task_id}"):
-            shutil.rmtree(optional, ignore_errors=True)
+        self.delete_trees(task_id)
+        shutil.rmtree(self._used / task_id, ignore_errors=True)
         shutil.rmtree(self.directory(task_id))
 
     def _remove_unused(self) -> None:

@@ -12,7 +12,7 @@ from swarmpy.docker_json.fragments import isolation_document
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.model.endpoints import PublishMode, ServicePort
 from swarmpy.model.members import describe_wait
-from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR, target_path
+from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR, archives, target_path
 from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy
 from swarmpy.model.release_progress import describe_release
 from swarmpy.model.service import Service
@@ -265,8 +265,11 @@ def _container_lines(name: str, container: ContainerSpec) -> Iterator[str]:
     if container.mounts:
         yield "Mounts:"
     yield from (f" {_format_mount(mount)}" for mount in container.mounts)
+    if uploads := archives(container):
+        yield "Uploaded files:"
+    yield from (f" {target}" for target in uploads)
     for heading, files, directory in (
-        ("Secrets", container.secrets, SECRETS_DIR),
+        ("Secrets", tuple(one for one in container.secrets if not one.archive_part), SECRETS_DIR),
         ("Configs", container.configs, CONFIGS_DIR),
     ):
         if files:

@@ -71,7 +71,7 @@ async def send_parts(
         planned += (f"~ files {source}" for source in sources)
     elif changed:
         size = human_bytes(sum(len(part.spec.data) for part in changed))
-        session.echo(f"Sent {join_words(sources)} in {size}, to be mounted read-only")
+        session.echo(f"Sent {size}, mounted read-only: {join_words(sources)}")
     return payloads
 
 

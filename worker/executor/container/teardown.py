@@ -75,6 +75,7 @@ class ContainerTeardown:
             await self._cgroups.remove(task_id)
         await self._outputs.release(task_id)
         await self._volume_mounts.release(task_id)
+        await self._files.delete_unpacked(task_id)
         self._files.release(task_id)
 
     async def remove(self, task_id: str) -> None:

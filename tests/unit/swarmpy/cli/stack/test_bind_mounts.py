@@ -5,6 +5,7 @@ import io
 import os
 import random
 import shlex
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -133,7 +134,7 @@ async def test_only_an_edit_is_sent_and_redeploys_only_its_services(shop):
     shop.write("./site.conf:/etc/site.conf:ro", others=others)
     assert "~ files ./site.conf\n" in await shop.run(PLAN, status=2)
     assert not shop.secrets()
-    assert "Sent ./site.conf and ./src (1 file) in " in await shop.run()
+    assert "B, mounted read-only: ./site.conf and ./src (1 file)\n" in await shop.run()
     assert len(shop.secrets()) == 2
 
     os.utime(shop.root / "site.conf", (1, 1))
@@ -144,7 +145,7 @@ async def test_only_an_edit_is_sent_and_redeploys_only_its_services(shop):
     write_files(shop.root, {"site.conf": "password"})
     planned = await shop.run(PLAN, status=2)
     assert "volumes: files at /etc/site.conf (version 1) -> files at /etc/site.conf (version 2)" in planned
-    assert "Sent ./site.conf in " in await shop.run()
+    assert "read-only: ./site.conf\n" in await shop.run()
     assert [shop.service(f"shop_{name}").spec_version for name in ("web", "api", "db")] == [2, 2, 1]
 
 
@@ -290,7 +291,8 @@ async def test_lesser_roles_can_neither_read_nor_guess_the_files(shop):
     assert (seen.spec.data, seen.spec.labels) == (b"", {STACK_LABEL: "shop", "swarmpy.files": "./src"})
     assert (await expect_error(operator.secrets.find_payload(seen, b"guess"))).code is Code.PERMISSION_DENIED
     await put(shop.api.store, SERVICE_VERSIONS, ServiceVersion("s.1", "s", 1, "shop_web", shop.service().spec.task))
-    assert masked_lines(shop.api.store.view(), Task("t", "s", 1, 1), ["bad hunter22"]) == ("bad <hidden>",)
+    quote = partial(masked_lines, shop.api.store.view(), Task("t", "s", 1, 1), ["bad hunter22"])
+    assert (quote(), quote(with_files=False)) == (("bad <hidden>",), ("bad hunter22",))
 
 
 async def test_a_secret_of_another_stack_is_not_overwritten(shop):
@@ -300,6 +302,15 @@ async def test_a_secret_of_another_stack_is_not_overwritten(shop):
     await shop.run("stack rm -d shop")
     await shop.api.admin.secrets.create(SecretSpec(name=name, labels={STACK_LABEL: "bank"}, data=b"key"))
     assert "which belongs to stack bank" in await shop.run(status=1)
+
+
+async def test_the_secrets_of_an_upload_are_shown_and_changed_only_as_files(shop):
+    shop.write("./site.conf:/a")
+    await shop.run()
+    (name,) = shop.secrets()
+    assert "run `swarmpy stack deploy`" in await shop.run(f"secret update {name} site.conf", status=1)
+    shown = await shop.run("service inspect --pretty shop_web")
+    assert "Uploaded files:\n /a\n" in shown and "Secrets:" not in shown
 
 
 async def test_mounts_count_together_against_the_limits(shop, monkeypatch):
