@@ -14,8 +14,8 @@ from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, STACK, WEB, im
 from tests.sim.production.shop import scenario
 
 
-def with_image(spec, name, **fields):
-    return replace(spec, task=replace(spec.task, container=replace(spec.task.container, image=name)), **fields)
+def with_image(spec, reference, **fields):
+    return replace(spec, task=replace(spec.task, container=replace(spec.task.container, image=reference)), **fields)
 
 
 async def deploy(world, name, *, ends=True, on_failure=FailureAction.ROLLBACK, **fields):
