@@ -6,7 +6,7 @@ Their files are read only for a deploy or plan, so a stack file can be validated
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -16,7 +16,7 @@ import msgspec
 from swarmpy.errors import Problem, SwarmError, invalid
 from swarmpy.model.config import MAX_CONFIG_BYTES, ConfigSpec
 from swarmpy.model.secret import MAX_SECRET_BYTES, SecretSpec
-from swarmpy.model.spec import STACK_LABEL, FileReference
+from swarmpy.model.spec import STACK_LABEL, FileReference, ServiceSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
 from swarmpy.parsing.data import read_data_file
 from swarmpy.parsing.file_references import parse_mode
@@ -182,6 +182,14 @@ def _warn_decimal_mode(node: YamlNode, path: str, mode: int, diagnostics: StackD
     text = values.text(node)
     if isinstance(node.value, int) and _DECIMAL.fullmatch(text):
         diagnostics.warn(node, path, f"is {text}, a decimal number, so the mode is 0{mode:o}: use 0{text} for octal")
+
+
+def used_data(specs: Collection[ServiceSpec]) -> set[tuple[str, str]]:
+    """Return the secrets and configs that services use, as pairs such as `("secrets", "shop_key")`."""
+    containers = [spec.task.container for spec in specs]
+    used = {("secrets", one.source) for container in containers for one in container.secrets}
+    used |= {("secrets", name) for spec in specs for route in spec.routes for name in route.secret_names}
+    return used | {("configs", one.source) for container in containers for one in container.configs}
 
 
 def load_data(data: Sequence[StackConfigOrSecret]) -> list[StackConfigOrSecret]:

@@ -36,7 +36,7 @@ from swarmpy.spec_diff.compose_keys import compose_key
 from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack import values
 from swarmpy.stack.builds import ComposeBuild, StackImage, group_builds, has_build, parse_builds, without_build_secrets
-from swarmpy.stack.configs_secrets import DATA_KINDS, StackConfigOrSecret, parse_data_declarations
+from swarmpy.stack.configs_secrets import DATA_KINDS, StackConfigOrSecret, parse_data_declarations, used_data
 from swarmpy.stack.dependencies import convert_to_jobs, validate_dependencies
 from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.stack.files.tree import YamlNode
@@ -196,10 +196,7 @@ def _required_data(
     data: Mapping[str, Mapping[str, StackConfigOrSecret]], specs: Collection[ServiceSpec]
 ) -> tuple[StackConfigOrSecret, ...]:
     """Return the stack's own secrets and configs, plus the external ones that its services use."""
-    containers = [spec.task.container for spec in specs]
-    seen = {("secrets", one.source) for container in containers for one in container.secrets}
-    seen |= {("secrets", name) for spec in specs for route in spec.routes for name in route.secret_names}
-    seen |= {("configs", one.source) for container in containers for one in container.configs}
+    seen = used_data(specs)
     return tuple(
         one
         for kind, declared_ones in data.items()

@@ -108,6 +108,10 @@ class StackDiagnostics:
             self.warn(node, path, message)
 
     @property
+    def errors(self) -> tuple[StackDiagnostic, ...]:
+        return tuple(self._errors)
+
+    @property
     def warnings(self) -> tuple[StackDiagnostic, ...]:
         return tuple(diagnostic for diagnostic in self._found if diagnostic.is_remark)
 

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from swarmpy.errors import invalid
-from swarmpy.model.spec import ServiceSpec
 from swarmpy.stack.builds import with_base_images
+from swarmpy.stack.configs_secrets import used_data
 from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.diagnostics import StackDiagnostic, did_you_mean
 from swarmpy.stack.key_paths import node_at
@@ -48,14 +48,6 @@ def select_services(stack: ConvertedStack, chosen: Collection[str]) -> Converted
         data=tuple(one for one in stack.data if (one.kind.key, one.name) in used),
         images=with_base_images(stack.images, [one for one in stack.images if shorts.intersection(one.services)]),
     )
-
-
-def used_data(specs: Collection[ServiceSpec]) -> set[tuple[str, str]]:
-    """Return the secrets and configs that services use, as pairs such as `("secrets", "shop_key")`."""
-    containers = [spec.task.container for spec in specs]
-    used = {("secrets", one.source) for container in containers for one in container.secrets}
-    used |= {("secrets", name) for spec in specs for route in spec.routes for name in route.secret_names}
-    return used | {("configs", one.source) for container in containers for one in container.configs}
 
 
 def check_dependencies(

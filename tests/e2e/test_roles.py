@@ -82,9 +82,9 @@ CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
-    "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages",
+    "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages ListDeploys",
     OPERATOR: "Unmute PingNodes",
-    DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal",
+    DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal GetDeployTicket EndDeploy",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""
 OBJECT_CALLS = {
@@ -127,6 +127,7 @@ OBJECT_CALLS = {
     "CreateNetwork": (DEPLOYER, lambda t: {"spec": t.new(NetworkSpec())}),
     "CreateConfig": (DEPLOYER, lambda t: {"spec": t.new(ConfigSpec(data=b"1"))}),
     "CreateSecret": (DEPLOYER, lambda t: {"spec": t.new(SecretSpec(data=b"1"))}),
+    "BeginDeploy": (DEPLOYER, lambda t: {"stack": t.stack}),
     "BeginUpload": (DEPLOYER, lambda t: {"stack": t.stack, "name": "web"}),
     "RemoveService": (DEPLOYER, by_ref("idle")),
     "RemoveNetwork": (DEPLOYER, by_ref("data")),
