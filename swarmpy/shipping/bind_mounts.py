@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.model import constraints
 from swarmpy.model.host_paths import PathLocations
-from swarmpy.model.node import Node
+from swarmpy.model.node import Capability, Node
 from swarmpy.model.payloads import mounted_files
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Mount, ServiceSpec
@@ -165,15 +165,26 @@ def decide_project_path(
     bind: BindMount, deployed: Deployed, nodes: Collection[Node], locations: PathLocations
 ) -> MountDecision:
     """Decide on a mount whose source is in the project, after the nodes were asked about it."""
-    spec, is_forbidden = bind.service.spec, bind.source in locations.forbidden
+    eligible = _eligible_nodes(bind.service.spec, nodes)
+    decision = _choose(bind, deployed, nodes, eligible, locations)
+    old = sorted(node.name for node in eligible if Capability.PROJECT_FILES not in node.description.capabilities)
+    if decision.upload and old and (len(old) == len(eligible) or _is_global(bind.service.spec)):
+        cause = f"the release on {abbreviate(old)} cannot mount files that are sent"
+        return MountDecision(error=f"{cause}: run `swarmpy swarm upgrade`, or copy {bind.source} to the nodes")
+    return decision
+
+
+def _choose(
+    bind: BindMount, deployed: Deployed, nodes: Collection[Node], eligible: Collection[Node], locations: PathLocations
+) -> MountDecision:
+    is_forbidden = bind.source in locations.forbidden
     if deployed.binds(bind.source):
         everywhere = NodeCensus.take(bind.source, nodes, locations)
         return MountDecision(upload=not is_forbidden and len(everywhere.lacking) == len(nodes))
     if is_forbidden:
         return _replace_mount(bind, deployed)
-    census = NodeCensus.take(bind.source, _eligible_nodes(spec, nodes), locations)
-    needs_every_node = spec.mode.kind in (ModeKind.GLOBAL, ModeKind.GLOBAL_JOB)
-    if census.having and not (census.lacking and needs_every_node):
+    census = NodeCensus.take(bind.source, eligible, locations)
+    if census.having and not (census.lacking and _is_global(bind.service.spec)):
         return MountDecision(warning=_partly_missing_warning(bind, census))
     if census.failed:
         fix = "deploy again when it responds, or when `swarmpy node ls` shows it as down"
@@ -238,6 +249,10 @@ def _partly_missing_warning(bind: BindMount, census: NodeCensus) -> str:
         f"stays a bind mount, but {bind.source} is not on {abbreviate(census.lacking)}, where tasks will be rejected: "
         f"copy it there, or add `node.hostname=={census.having[0]}` to deploy.placement.constraints"
     )
+
+
+def _is_global(spec: ServiceSpec) -> bool:
+    return spec.mode.kind in (ModeKind.GLOBAL, ModeKind.GLOBAL_JOB)
 
 
 def _eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[Node]:

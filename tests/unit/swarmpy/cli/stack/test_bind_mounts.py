@@ -211,7 +211,7 @@ async def test_what_differs_from_compose_is_said(shop):
         ("a", "", True, "ROOT/site.conf is not on b"),
         ("a", "deploy: {placement: {constraints: [node.hostname==a]}}", True, ""),
         ("a", "deploy: {placement: {constraints: [node.hostname==b]}}", False, ""),
-        ("a", "deploy: {mode: global}", False, ""),
+        ("a", "deploy: {mode: global, placement: {constraints: [node.hostname!=old]}}", False, ""),
         (["drained"], "", False, ""),
         ("", "deploy: {placement: {constraints: [node.hostname==old]}}", True, "old cannot be asked"),
     ],
@@ -224,6 +224,12 @@ async def test_a_bind_mount_that_can_work_stays_one(shop, having, extra, is_bind
     out = await shop.run(f"{DEPLOY} --strict")
     assert warning in out and ("volumes[0]" in out) == bool(warning)
     assert (shop.binds(), bool(shop.files())) == ((["ROOT/site.conf"], False) if is_bind else ([], True))
+
+
+async def test_a_global_service_is_refused_while_a_node_could_not_mount_its_files(shop):
+    await shop.add_node("old", capabilities=())
+    shop.write("./site.conf:/a", extra="deploy: {mode: global}")
+    assert "the release on old cannot mount files that are sent" in await shop.run(status=1)
 
 
 async def test_a_node_that_fails_to_respond_stops_a_first_upload(shop):
