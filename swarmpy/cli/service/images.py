@@ -20,10 +20,15 @@ from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.parsing.images import without_digest
 
 if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
     from swarmpy.client import Client
+    from swarmpy.registry.client import RegistryClient
+    from swarmpy.registry.reference import Reference
 
 LOOKUP_TIMEOUT_S: Final = 15.0
 """Timeout for a digest lookup. A timeout is not fatal, since the nodes may still reach the registry."""
+_NO_RESPONSE: Final = f"no response within {LOOKUP_TIMEOUT_S:g} s"
 
 
 class ResolveImagePolicy(enum.IntEnum):
@@ -107,6 +112,26 @@ class ServiceImageResolver:
             return spec
         return await self.resolve(_with_image(spec, without_digest(spec.task.container.image)), spec)
 
+    async def volumes(self, image: str) -> tuple[str, ...]:
+        """Return the VOLUME paths of a pinned image. If they cannot be read, warn and return none."""
+        if "@" not in image or self._policy is ResolveImagePolicy.NEVER:
+            return ()
+        import asyncio
+
+        from swarmpy.cli.image.credentials import auth_for
+
+        auth = await auth_for(self._session, image, needed=self._with_auth)
+        try:
+            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+                return await self._query_volumes(image, auth)
+        except (SwarmError, TimeoutError) as error:
+            reason = error.message if isinstance(error, SwarmError) else _NO_RESPONSE
+            self._session.warn_once(
+                f"Warning: cannot read the volumes of {without_digest(image)}, so only data in named volumes outlives "
+                f"its tasks: {reason}"
+            )
+            return ()
+
     async def credentials(self, spec: ServiceSpec) -> RegistryAuth | None:
         """Return the registry credentials to send with the service, or None."""
         if not self._with_auth or not spec.task.container.image or is_swarm_image(spec.task.container.image):
@@ -159,21 +184,37 @@ class ServiceImageResolver:
         except SwarmError as error:
             self._lookups[tag] = error
         except TimeoutError:
-            self._lookups[tag] = SwarmError(Code.DEADLINE_EXCEEDED, f"no response within {LOOKUP_TIMEOUT_S:g} s")
+            self._lookups[tag] = SwarmError(Code.DEADLINE_EXCEEDED, _NO_RESPONSE)
         return self._lookups[tag]
 
     async def _query_registry(self, tag: str, auth: RegistryAuth | None) -> str:
         """Have the node resolve a tag or, since users may not make it connect to a host, do so from this machine."""
         if self._client.has_node:
             return await self._client.images.resolve(tag, auth=auth)
-        from swarmpy.cli.image.local_registry import local_registry
-        from swarmpy.registry.credentials import Credentials, FixedKeychain
         from swarmpy.registry.reference import parse_reference
 
         name = parse_reference(tag)
-        known = {name.domain: Credentials(auth.username, auth.password, auth.identity_token)} if auth else {}
-        async with local_registry(self._session, FixedKeychain(known)) as registry:
+        async with self._local_registry(name, auth) as registry:
             return dataclasses.replace(name, digest=(await registry.resolve(name)).digest).familiar()
+
+    async def _query_volumes(self, image: str, auth: RegistryAuth | None) -> tuple[str, ...]:
+        if self._client.has_node:
+            return (await self._client.images.registered(image, auth=auth, volumes=True)).volumes
+        from swarmpy.registry.image_volumes import fetch_volumes
+        from swarmpy.registry.reference import parse_reference
+
+        name = parse_reference(image)
+        async with self._local_registry(name, auth) as registry:
+            return await fetch_volumes(registry, name)
+
+    def _local_registry(
+        self, name: Reference, auth: RegistryAuth | None
+    ) -> AbstractAsyncContextManager[RegistryClient]:
+        from swarmpy.cli.image.local_registry import local_registry
+        from swarmpy.registry.credentials import Credentials, FixedKeychain
+
+        known = {name.domain: Credentials(auth.username, auth.password, auth.identity_token)} if auth else {}
+        return local_registry(self._session, FixedKeychain(known))
 
 
 def _previous_if_same_name(image: str, before: str) -> str | None:

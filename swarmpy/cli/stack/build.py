@@ -22,6 +22,7 @@ from swarmpy.registry.platforms import Platform, host_platform, rank_platform
 from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage
 from swarmpy.shipping.images import ImageDocuments, PackedImage, reuse_layers
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
+from swarmpy.stack.anonymous_volumes import discarded_paths
 from swarmpy.stack.builds import StackImage, in_build_order
 from swarmpy.units import human_bytes
 
@@ -85,6 +86,7 @@ class StackBuild:
             self._built_in[image.name] = format_seconds(self._board.elapsed_s - started_s)
             self._board.event(f"Built {image.name} in {self._built_in[image.name]}")
             self._show(image.name, "", is_done=True)
+            self._warn_of_lost_data(image, built[image.name][0])
         for image in (one for one in self._images if any(short in chosen for short in one.services)):
             current = [deployed[short].task.container.image for short in image.services if short in deployed]
             try:
@@ -94,6 +96,14 @@ class StackBuild:
                 raise SwarmError(error.code, message, retryable=error.retryable, reason=error.reason) from error
             results[image.name] = reference, placement_platforms(platforms[image.name], nodes)
         return results
+
+    def _warn_of_lost_data(self, image: StackImage, built: StoredImage) -> None:
+        for short in image.services:
+            for path in discarded_paths(self._specs[short], built.config.settings.get("Volumes", ())):
+                self._session.warn(
+                    f"Warning: each new task of {short} gets a new volume at {path}: to keep its data, mount a "
+                    "named volume there"
+                )
 
     def _platforms(self, nodes: Sequence[Node]) -> dict[str, list[Platform]]:
         """Return the platforms of each image, including those that other builds need it for."""

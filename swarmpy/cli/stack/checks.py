@@ -12,6 +12,7 @@ from swarmpy.cli.stack.preparation import check_volumes
 from swarmpy.cli.stack.review import review_request
 from swarmpy.cli.stack.shared_volumes import check_shared_volumes, with_start_nodes
 from swarmpy.cli.stack.state import list_stack_services
+from swarmpy.stack.compose_defaults import reject_essential_keys
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.warning_format import format_warnings
 
@@ -44,6 +45,8 @@ async def check_stack(
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
     start_nodes = await check_shared_volumes(session, client, after.services, existing, found)
     await check_discovery(session, client, with_start_nodes(after, start_nodes).services, existing, found)
+    if (await client.cluster.get()).cluster.spec.has_safe_defaults:
+        reject_essential_keys(request.desired.services, {one.name for one in existing}, found)
     if request.strict:
         found.make_strict()
     found.raise_if_any()

@@ -12,6 +12,7 @@ from swarmpy.cli.rollout.group import RolloutGroup
 from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.checks import check_stack
+from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, remove_data, unused_data, with_payloads
 from swarmpy.cli.stack.dependencies import DependencyWaiter
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
@@ -109,7 +110,8 @@ class _StackDeploy:
         self._rotated = [
             " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
         ]
-        services = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
+        pinned = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
+        services = await apply_compose_defaults(client, resolver, pinned, existing)
         self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)
         waiter = DependencyWaiter(
             self._board, self._rollouts, request.whole or services, self._runner.flush_warnings, detach=request.detach

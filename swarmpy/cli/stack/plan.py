@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.checks import check_stack
+from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
 from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
 from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, resolve_images
@@ -44,7 +45,8 @@ def show_plan(session: Session, request: DeployRequest, *, show_values: bool) ->
         allowed = await drop_disallowed_settings(session, client, admitted)
         payloads = await apply_data(session, client, data, await list_data(client, data), (), planned)
         linked = (with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services)
-        services = await resolve_images(resolver, linked, existing)
+        pinned = await resolve_images(resolver, linked, existing)
+        services = await apply_compose_defaults(client, resolver, pinned, existing)
         removed = []
         if prune:
             removed = [

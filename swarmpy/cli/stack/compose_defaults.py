@@ -1,0 +1,44 @@
+"""The step of a deploy that gives services Compose's behavior for restarts and anonymous volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from swarmpy.stack.anonymous_volumes import anonymous_paths, can_keep_volumes, keep_volumes, kept_paths
+from swarmpy.stack.compose_defaults import with_restart_default
+
+if TYPE_CHECKING:
+    from swarmpy.cli.service.images import ServiceImageResolver
+    from swarmpy.client import Client
+    from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.stack.order import StackService
+
+
+async def apply_compose_defaults(
+    client: Client, resolver: ServiceImageResolver, services: Iterable[StackService], existing: Iterable[Service]
+) -> list[StackService]:
+    """Return the services, whose images are pinned, with the defaults of a swarm that has the safe ones.
+
+    A volume that an earlier deploy has named stays mounted whatever the defaults are, because it has the data.
+    """
+    is_safe = (await client.cluster.get()).cluster.spec.has_safe_defaults
+    by_name = {service.name: service.spec for service in existing}
+    found = []
+    for service in services:
+        deployed = by_name.get(service.spec.name)
+        spec = with_restart_default(service, deployed) if is_safe else service.spec
+        if can_keep_volumes(spec):
+            new = await _new_paths(resolver, spec, deployed) if is_safe else set()
+            spec = keep_volumes(spec, new | (kept_paths(deployed) if deployed else set()))
+        found.append(replace(service, spec=spec))
+    return found
+
+
+async def _new_paths(resolver: ServiceImageResolver, spec: ServiceSpec, deployed: ServiceSpec | None) -> set[str]:
+    """Return the anonymous volumes to name now. Those of a running task wait until its image changes anyway."""
+    if deployed is not None and deployed.task.container.image == spec.task.container.image:
+        return anonymous_paths(spec, ()) - anonymous_paths(deployed, ())
+    return anonymous_paths(spec, await resolver.volumes(spec.task.container.image))

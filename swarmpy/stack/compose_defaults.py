@@ -1,0 +1,86 @@
+"""Where a swarm with safe defaults follows `docker compose up` rather than Docker Swarm. No I/O.
+
+A service that is already deployed keeps its behavior, so that switching the swarm's defaults breaks no stack.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+import msgspec
+
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import RestartCondition, Runtime
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.files.tree import YamlNode
+from swarmpy.stack.order import StackService
+from swarmpy.stack.service.container import child_mapping
+
+
+def with_restart_default(service: StackService, deployed: ServiceSpec | None) -> ServiceSpec:
+    """Return the spec with the restart condition `on-failure` if the service may be meant to run once.
+
+    Compose does not restart a service without `restart`, and Docker Swarm would repeat a migration forever. A failed
+    task is still restarted, because it may only have started before its database.
+    """
+    spec, condition = service.spec, RestartCondition.ON_FAILURE
+    if not _may_run_once(service) or (deployed is not None and deployed.task.restart.condition is not condition):
+        return spec
+    restart = msgspec.structs.replace(spec.task.restart, condition=condition)
+    return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, restart=restart))
+
+
+def _may_run_once(service: StackService) -> bool:
+    """Return whether a service has no restart policy, no sign of a server, and no setting that is meant for a swarm."""
+    keys = _keys(service)  # `restart` has been moved below `deploy`
+    return (
+        service.spec.task.runtime is Runtime.CONTAINER
+        and not service.spec.endpoint.ports
+        and keys.keys().isdisjoint(("healthcheck", "x-swarmpy"))
+        and child_mapping(keys, "deploy").keys() <= {"resources"}
+    )
+
+
+def reject_essential_keys(
+    services: Collection[StackService], deployed: Collection[str], found: StackDiagnostics
+) -> None:
+    """Record an error for each key of a new service that a swarm ignores, although the stack depends on it.
+
+    Args:
+        deployed: the names of the services that exist.
+    """
+    for service in (one for one in services if one.spec.name not in deployed):
+        keys, path = _keys(service), f"services.{service.short}"
+        mode = keys.get("network_mode")
+        if mode is not None and isinstance(mode.value, str) and (other := mode.value.partition(":")[2]):
+            message = (
+                f"services cannot share a network namespace: remove it, and connect to {other} and {service.short} by "
+                f"name instead of localhost; if all traffic must pass through {other}, run both in one container"
+            )
+            found.error(mode, f"{path}.network_mode", message)
+        for network, node in _fixed_addresses(keys):
+            if users := [one.short for one in services if _mentions(one.spec, str(node.value))]:
+                message = (
+                    f"each task is assigned its own address: remove it, and replace {node.value} with {service.short} "
+                    f"in the settings of {users[0]}"
+                )
+                found.error(node, f"{path}.networks.{network}.ipv4_address", message)
+
+
+def _fixed_addresses(keys: dict[str, YamlNode]) -> Iterable[tuple[str, YamlNode]]:
+    networks = keys["networks"].value if "networks" in keys else None
+    for name, options in networks.items() if isinstance(networks, dict) else ():
+        if (node := options.mapping.get("ipv4_address")) is not None and node.value:
+            yield name, node
+
+
+def _mentions(spec: ServiceSpec, address: str) -> bool:
+    container = spec.task.container
+    settings = " ".join((*container.command, *container.args, *container.env, *container.hosts, *container.dns))
+    return re.search(rf"(?<![\d.]){re.escape(address)}(?!\d)", settings) is not None
+
+
+def _keys(service: StackService) -> dict[str, YamlNode]:
+    assert service.node is not None, "everything in a converted stack has its node"
+    return service.node.mapping

@@ -1,0 +1,116 @@
+"""On a swarm with safe defaults, restarts and anonymous volumes work as under `docker compose up`."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model.states import Defaults, RestartCondition
+
+OPTIONS = "-c - s"
+DATA = "/var/lib/db/data"
+
+
+@pytest.fixture(autouse=True)
+def safe_swarm(cluster):
+    set_defaults(cluster, Defaults.SAFE)
+    cluster.image_volumes.update({"db:latest": [DATA], "db:2": ["/var/lib/db"]})
+
+
+def set_defaults(cluster, defaults):
+    cluster.put(replace(cluster.cluster, spec=replace(cluster.cluster.spec, defaults=defaults)))
+
+
+def deploy(manager, cluster, service):
+    manager.stdin = f"{{services: {{a: {{{service}}}}}, volumes: {{mine: }}}}"
+    result = manager(f"swarmpy stack deploy -d {OPTIONS}")
+    assert result.status == 0, result.err
+    (found,) = cluster.services.values()
+    return found.spec.task
+
+
+def volumes(task):
+    return {mount.target: mount.source for mount in task.container.mounts}
+
+
+@pytest.mark.parametrize(
+    ("keys", "condition"),
+    [
+        ("command: migrate", RestartCondition.ON_FAILURE),
+        ("mem_limit: 64m", RestartCondition.ON_FAILURE),
+        ("restart: always", RestartCondition.ANY),
+        ("restart: 'no'", RestartCondition.NONE),
+        ("ports: ['80:80']", RestartCondition.ANY),
+        ("expose: [80]", RestartCondition.ANY),
+        ("healthcheck: {test: 'true'}", RestartCondition.ANY),
+        ("deploy: {replicas: 1}", RestartCondition.ANY),
+    ],
+)
+def test_service_that_may_run_once_is_not_restarted_after_success(manager, cluster, keys, condition):
+    assert deploy(manager, cluster, f"image: x, {keys}").restart.condition is condition
+    assert manager(f"swarmpy stack plan {OPTIONS}").status == 0
+
+
+def test_anonymous_volumes_get_names_that_later_deploys_keep(manager, cluster):
+    first = volumes(deploy(manager, cluster, "image: db, volumes: [/logs/data/]"))
+    assert first == {"/logs/data/": "s_a_data-395f1eea", DATA: "s_a_data-65f05c3f"}
+    assert manager(f"swarmpy stack plan {OPTIONS}").status == 0
+    upgraded = volumes(deploy(manager, cluster, "image: 'db:2', volumes: [/logs/data/]"))
+    assert upgraded.items() > first.items() and "/var/lib/db" in upgraded
+
+
+@pytest.mark.parametrize(
+    ("keys", "mounted"),
+    [
+        (f"volumes: ['mine:{DATA}/']", {f"{DATA}/": "s_mine"}),
+        (f"tmpfs: {DATA}", {DATA: ""}),
+        ("deploy: {replicas: 2}", {}),
+        ("deploy: {mode: global}", {}),
+        ("x-swarmpy: {volume_affinity: none}", {}),
+    ],
+)
+def test_volume_of_the_image_is_left_alone(manager, cluster, keys, mounted):
+    assert volumes(deploy(manager, cluster, f"image: db, {keys}")) == mounted
+
+
+def test_named_volume_stays_without_the_registry_and_with_dockers_defaults(manager, cluster):
+    first = volumes(deploy(manager, cluster, "image: db"))
+    cluster.unresolved.add("db:3")
+    assert volumes(deploy(manager, cluster, "image: 'db:3'")) == first
+    set_defaults(cluster, Defaults.DOCKER)
+    assert volumes(deploy(manager, cluster, "image: 'db:2'")) == first
+
+
+def test_switching_to_safe_defaults_changes_no_deployed_service(manager, cluster):
+    set_defaults(cluster, Defaults.DOCKER)
+    before = deploy(manager, cluster, "image: db, volumes: [/logs]")
+    assert (before.restart.condition, volumes(before)) == (RestartCondition.ANY, {"/logs": ""})
+    set_defaults(cluster, Defaults.SAFE)
+    assert deploy(manager, cluster, "image: db, volumes: [/logs]") == before
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "error"),
+    [
+        ("network_mode: 'service:b'", "", "services.a.network_mode: services cannot share a network namespace"),
+        (
+            "networks: {default: {ipv4_address: 10.5.0.2}}",
+            "environment: ['DB=10.5.0.2:5432']",
+            "remove it, and replace 10.5.0.2 with a in the settings of b",
+        ),
+    ],
+)
+def test_ignored_key_that_the_stack_depends_on_is_rejected_for_new_services(manager, cluster, a, b, error):
+    manager.stdin = f"services: {{a: {{image: x, {a}}}, b: {{image: x, {b}}}}}"
+    command = f"swarmpy stack deploy -d {OPTIONS}"
+    refused = manager(command)
+    assert (refused.status, error in refused.err, cluster.services) == (1, True, {})
+    set_defaults(cluster, Defaults.DOCKER)
+    assert manager(command).status == 0
+    set_defaults(cluster, Defaults.SAFE)
+    assert manager(command).status == 0
+
+
+def test_fixed_address_that_no_service_uses_is_only_ignored(manager, cluster):
+    deploy(manager, cluster, "image: x, command: ping 10.5.0.20, networks: {default: {ipv4_address: 10.5.0.2}}")
+    assert len(cluster.services) == 1
