@@ -18,7 +18,7 @@ from swarmpy.client.early_exits import exit_reason
 from swarmpy.client.rollout import Rollout
 from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_progress import is_rolling_out
-from swarmpy.model.states import FailureAction, TaskState, UpdateState
+from swarmpy.model.states import FailureAction, RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -104,7 +104,7 @@ class NoticeTracker:
         if task is None:
             return Notice((f"{name}: {problem.text}",))
         if problem.kind is _Kind.EXITED:
-            return Notice((f"{name}: {describe_exits(rollout)}: {problem.text}",), task)
+            return Notice((f"{name}: {describe_exits(rollout)}: {problem.text}", *_one_off_hint(rollout, task)), task)
         lines = (f"{name}.{task.place}: {problem.text}",)
         if problem.kind is _Kind.VERY_SLOW:
             return Notice(lines, task)
@@ -125,6 +125,17 @@ class NoticeTracker:
             left_s = max(0.0, (service.spec.release.deadline_s or DEFAULT_DEADLINE_S) - waited_s)
             parts.append(f"Unless this changes, the update fails in about {format_seconds(left_s)}.")
         return " ".join((*parts, f"To give up now, run `swarmpy service rollback {service.name}`."))
+
+
+def _one_off_hint(rollout: Rollout, exited: Task) -> Iterator[str]:
+    """Yield the edit for a stack's new service that may not be meant to keep running. Compose would let it end."""
+    service = rollout.service
+    if not service.stack or service.previous_spec or service.spec.endpoint.ports or service.spec.mode.kind.is_job:
+        return
+    if exited.state is TaskState.COMPLETE:
+        yield "  If it is meant to run once, give it `restart: on-failure` and deploy again."
+    elif exited.state is TaskState.FAILED and service.spec.restart.condition is RestartCondition.ON_FAILURE:
+        yield "  If it is only a tool for `docker compose run`, give it `profiles: [tools]` and deploy with --prune."
 
 
 def _find_problems(rollout: Rollout, baseline: PortBaseline) -> Iterator[_Problem]:

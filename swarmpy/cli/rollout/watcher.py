@@ -19,6 +19,7 @@ from swarmpy.client.waiting import follow
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.hook import HookState
 from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.states import TaskState
 
 if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
@@ -133,6 +134,10 @@ class RolloutWatcher:
         text = f"{progress.done}/{progress.wanted} {self._verb}"
         if progress.awaits:
             self._end_row(f"{text}; not finished")
+        elif not progress.run and {slot.state for slot in progress.slots} == {TaskState.COMPLETE}:
+            if self.is_changed:
+                self._board.note(f"{self.name}: exited with code 0, and is not restarted")
+            self._end_row("completed" if self.is_changed else "unchanged")
         elif progress.run or not rollout.service.spec.mode.kind.is_job:
             self._end_row(text if self.is_changed else "unchanged")
         else:

@@ -12,8 +12,8 @@ from swarmpy.client.convergence import Convergence
 from swarmpy.model.endpoints import HostPort, ServicePort, TargetPort, Transport
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.service import Service
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceMode, ServiceSpec
-from swarmpy.model.states import TaskState
+from swarmpy.model.spec import STACK_LABEL, EndpointSpec, PortSpec, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.urls import port_url, route_url
 from swarmpy.reasons import Reason
@@ -93,6 +93,23 @@ def test_crashes_are_counted_and_the_log_is_quoted_once():
     crashing = rollout(task(2, 1, **CRASHED), task(2, 1, **{**CRASHED, "id": "again"}), waiting)
     assert timeline(crashing) == [(3, "web: crashed 2 times: exited with code 3", "again")]
     assert describe_progress(crashing, "ready") == "0/2 ready, crashed 2 times; restarting"
+
+
+@pytest.mark.parametrize(
+    ("state", "condition", "ports", "edit"),
+    [
+        (TaskState.COMPLETE, RestartCondition.ANY, (), "restart: on-failure"),
+        (TaskState.FAILED, RestartCondition.ON_FAILURE, (), "profiles: [tools]"),
+        (TaskState.FAILED, RestartCondition.ON_FAILURE, SPEC.endpoint.ports, None),
+        (TaskState.FAILED, RestartCondition.ANY, (), None),
+    ],
+)
+def test_a_new_service_that_may_be_a_one_off_gets_its_edit(state, condition, ports, edit):
+    template = TaskSpec(restart=RestartPolicy(condition=condition))
+    spec = ServiceSpec(name="s_a", labels={STACK_LABEL: "s"}, task=template, endpoint=EndpointSpec(ports=ports))
+    exited, waiting = task(1, 1, **{**CRASHED, "state": state}), task(1, 1, state=TaskState.READY, created_at=9)
+    ((_, _, *hints, _),) = timeline(rollout(exited, waiting, service=Service(id="s", spec=spec, spec_version=1)))
+    assert [hint.split("`")[-2] for hint in hints] == ([edit] if edit else [])
 
 
 def test_errors_that_always_differ_do_not_flood_the_output():
