@@ -62,9 +62,8 @@ class RolloutWatcher:
         self._monitor_s, self._show = monitor_s, show
         self._verb = _choose_verb(service, rollback=rollback)
         self._unreported_hook = service.spec_version if service.hook_state is not HookState.SUCCEEDED else 0
-        self._is_fresh = (
-            is_changed and board.session.now() - service.updated_at < EARLY_S
-        )  # an update may change nothing
+        # An update that changes nothing leaves `updated_at` as it was.
+        self._is_fresh = is_changed and board.session.now() - service.updated_at < EARLY_S
         self._baseline = PortBaseline()
         self._notices: NoticeTracker | None = None
         self._has_ended = self.has_failed = False
