@@ -1,1 +1,1 @@
-"""The client side of swarm images: building them with Docker or buildah, and packing their layers for an upload."""
+"""What a client sends to the swarm: images that it builds with Docker or buildah, and the project's files."""

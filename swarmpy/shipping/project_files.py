@@ -119,8 +119,7 @@ class Project:
         remarks += (
             f"has the link {printable(os.fsdecode(one.path))}, which points outside the mount: mount its target too"
             for one in entries
-            if stat.S_ISLNK(one.mode)
-            and os.path.normpath(os.path.join(b".", one.path, b"..", one.data)).startswith(b"../")  # noqa: PTH118  # bytes
+            if _leaves_mount(one)
         )
         if tracked is None:
             return SourceFiles(entries, remarks=remarks)
@@ -239,6 +238,11 @@ def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
     if not data:
         return []
     return [f"has {printable(data[0])}, which will be read-only: if the service changes it, move it to a volume"]
+
+
+def _leaves_mount(entry: TreeEntry) -> bool:
+    """Return whether an entry is a link to something above the mount's root. Such links are relative."""
+    return stat.S_ISLNK(entry.mode) and os.path.normpath(b"%b/../%b" % (entry.path, entry.data)).split(b"/")[0] == b".."
 
 
 def _is_readme(name: str) -> bool:
