@@ -149,7 +149,7 @@ class VolumeClaimRecorder:
                 displaced += map(self._with_volume_state, _displaced_claims(view, task, lacking))
                 moves.append((task.service_id, _move(task, lacking[0], new[0].node_name)))
         # The marks go first. Once the new claims are stored, the next leader could not tell that the task has moved.
-        await self._store.update_each(displaced, _release)
+        await self._store.update_each(displaced, _supersede)
         if cluster_level(view) >= features.DATA_LEFT_BEHIND:
             await self._store.update_each(left, _mark_left_behind)
         await self._store.update_each(claims, _put_if_newer)
@@ -223,12 +223,12 @@ def _displaced_claims(view: StoreView, task: Task, lacking: Iterable[VolumeClaim
     return [] if group is None else [other for claim in lacking for other in group.displaced_with(claim)]
 
 
-def _release(tx: Transaction, claim: VolumeClaim) -> None:
+def _supersede(tx: Transaction, claim: VolumeClaim) -> None:
     stored = tx.get(VOLUME_CLAIMS, claim.id)
     if stored is None:
-        tx.create(VOLUME_CLAIMS, msgspec.structs.replace(claim, is_released=True, version=0))
+        tx.create(VOLUME_CLAIMS, msgspec.structs.replace(claim, is_superseded=True, version=0))
     elif stored.used_at <= claim.used_at:
-        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(stored, is_released=True))
+        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(stored, is_superseded=True))
 
 
 def _move(task: Task, left: VolumeClaim, node_name: str) -> DataLeftBehind:

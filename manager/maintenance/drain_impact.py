@@ -9,8 +9,9 @@ from msgspec.structs import replace
 from swarmpy.manager.maintenance.reboot_plan import tasks_by_service
 from swarmpy.manager.policy.data_moves import bounded, has_no_other_node, node_warnings
 from swarmpy.manager.policy.swarm_images import can_hold, describe_last_copies
+from swarmpy.manager.policy.volume_groups import group_of_service
 from swarmpy.manager.policy.volume_users import only_copies
-from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import DrainImpact, Node
@@ -23,10 +24,13 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
     """Return the impact of a drain. With `moves_volumes`, the services whose volumes would move keep their data."""
     claims = [claim for claim in only_copies(view, node.id) if not claim.is_directory and not claim.is_left_behind]
     with_data = {claim.service for claim in claims}
+    owners = (service for name in with_data for service in view.find(SERVICES, "name", name))
+    groups = filter(None, (group_of_service(view, service) for service in owners))
+    moving = with_data.union(*(group.services for group in groups)) if moves_volumes else ()
     active, drained = (
         replace(node, spec=replace(node.spec, availability=one)) for one in (Availability.ACTIVE, Availability.DRAIN)
     )
-    warnings = node_warnings(view, active, drained, ignored_services=with_data if moves_volumes else ())
+    warnings = node_warnings(view, active, drained, ignored_services=moving)
     for service, tasks in tasks_by_service(view, node):
         if service.name.casefold() not in with_data and not has_no_other_node(view, service, node):
             warnings.append(_interruption(view, node, service, tasks))

@@ -16,7 +16,7 @@ from swarmpy.model.members import has_members, member_names, missing_members
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.shared_volumes import START_NODES_LABEL, peak_tasks, shareable_volumes
+from swarmpy.model.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volumes
 from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
@@ -88,8 +88,8 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
     """Return what the user should know about the service's data when `spec` replaces `before`."""
     service = _named(view, spec.name)
     group = group_of_service(view, service) if service is not None and service.spec == spec else None
-    is_announced = START_NODES_LABEL in spec.labels and cluster_spec(view).has_safe_defaults
-    warnings = list(_shared_volume_warnings(spec, shareable_volumes(spec) if group or is_announced else ()))
+    is_grouped = group is not None or (GROUP_LABEL in spec.labels and cluster_spec(view).has_safe_defaults)
+    warnings = list(_shared_volume_warnings(spec, shareable_volumes(spec) if is_grouped else ()))
     if before is None or before.task != spec.task or before.mode != spec.mode:
         warnings += _placement_warnings(view, spec, before)
         if service is not None and group is not None:
@@ -151,12 +151,11 @@ def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> It
     """
     others = (one for one in group.services.values() if one.id != service.id and one.stack == service.stack)
     members = [service, *sorted(others, key=lambda one: one.name)]
-    with_data = {claim.node_id for claim in group.data}
-    is_announced = START_NODES_LABEL in service.spec.labels
+    with_data = {claim.node_id for claim in group.data if group.is_available(claim)}
+    is_announced = GROUP_LABEL in service.spec.labels
     if is_announced and with_data <= {task.node_id for one in members for task in _tasks(view, one) if task.is_wanted}:
         return
-    found = colocation.obstacles([one.spec for one in members], view.all(NODES), {"": with_data})
-    problems = list(found)
+    problems = list(colocation.obstacles([one.spec for one in members], view.all(NODES), {"": with_data}))
     for name, problem, fix in problems:
         subject = "it" if name == service.name else name
         yield (

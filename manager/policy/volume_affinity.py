@@ -122,7 +122,7 @@ def affinity_with(
 
     def binds(claim: VolumeClaim) -> bool:
         is_required = requires_its_node(version.task, mounts[claim], has_backups=has_backups)
-        is_tied = is_required or _is_rebooting(view.get(NODES, claim.node_id)) or claim.is_pinned or would_flip(claim)
+        is_tied = is_required or is_rebooting(view.get(NODES, claim.node_id)) or claim.is_pinned or would_flip(claim)
         return can_bind and claim in latest and not claim.is_released and is_tied
 
     def would_flip(claim: VolumeClaim) -> bool:
@@ -171,7 +171,7 @@ def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
     return sorted((claim for claim in claims if claim.is_left_behind), key=lambda claim: (claim.left_at, claim.id))
 
 
-def _is_rebooting(node: Node | None) -> bool:
+def is_rebooting(node: Node | None) -> bool:
     """Return whether a node will take its tasks back after a reboot, or once it is on the mesh.
 
     A user who drains it wants them to move.

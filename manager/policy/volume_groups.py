@@ -29,18 +29,19 @@ from swarmpy.manager.policy.volume_affinity import (
     has_affinity,
     implied_claims,
     is_orphaned,
+    is_rebooting,
 )
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.shared_volumes import START_NODES_LABEL, shareable_mounts
+from swarmpy.model.shared_volumes import GROUP_LABEL, listed_in, shareable_mounts, shareable_volumes
 from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.states import Availability, NodeState
 from swarmpy.model.task import Task
 from swarmpy.model.volume import OWNER_LABEL
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import VolumeClaim, slot_key
 from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
 
@@ -48,7 +49,8 @@ class VolumeGroup:
     """The group of one service version, as seen from that version. It is valid as long as its view.
 
     Attributes:
-        services: the members by case-folded name, including the version's own service.
+        service: the version's service or, for a hook, the service that it belongs to.
+        services: all members, by case-folded name.
         shared: the volumes that tie the members together.
     """
 
@@ -57,6 +59,7 @@ class VolumeGroup:
     ) -> None:
         self._view, self._version = view, version
         self.services, self.shared = services, frozenset(shared)
+        self.service = services[owner_name(version.name).casefold()]
         self._own_volumes = sorted(self.shared.intersection(shareable_mounts(version.task)))
         self._ties: dict[str, bool] = {}
 
@@ -81,16 +84,18 @@ class VolumeGroup:
 
         That is the data in their own shared volumes or, if those have none, in the rest of the group's.
         """
-        for volumes in (self._own_volumes, self.shared):
-            if claims := [claim for volume in volumes for claim in self._current(volume) if not claim.is_released]:
-                return sorted(claims, key=lambda claim: (claim.used_at, claim.id), reverse=True)
-        return []
+        return [claim for claim in self._all_current if claim.source in self._own_volumes] or self._all_current
+
+    def is_available(self, claim: VolumeClaim) -> bool:
+        """Return whether a claim's node takes tasks, or will soon, and its slot is not starting on another."""
+        return not self._is_away(claim.node_id) and not self._is_leaving(claim)
 
     def homes(self) -> list[set[str]]:
         """Return the nodes for a task that does not return to data of its own, as sets of ids, best first."""
         private = (claim for claim in self.claims if claim.service in self.services and claim.source not in self.shared)
         tiers = (
-            {claim.node_id for claim in self.data},
+            {claim.node_id for claim in self.data if self.is_available(claim)},
+            {claim.node_id for claim in self._all_current if self.is_available(claim)},
             {task.node_id for task in self.placed_tasks},
             {claim.node_id for claim in private if not claim.is_released},
         )
@@ -98,8 +103,8 @@ class VolumeGroup:
 
     @cached_property
     def missing_data(self) -> list[VolumeClaim]:
-        """The part of `data` that is only on nodes which are down, drained or removed."""
-        available = {claim.source for claim in self.data if not self._is_away(claim.node_id)}
+        """The part of `data` that is only on nodes that are away, or that its slots are leaving."""
+        available = {claim.source for claim in self.data if self.is_available(claim)}
         return [claim for claim in self.data if claim.source not in available]
 
     def awaited_node(self) -> Node | None:
@@ -148,7 +153,7 @@ class VolumeGroup:
     def displaced_with(self, left: VolumeClaim) -> Iterator[VolumeClaim]:
         """Yield the other members' claims on a copy that a leader has left behind, unless their slots stay with it.
 
-        Once those are released, a job or a removed replica that comes back follows the leader, not the old copy.
+        Once those are superseded, a job or a removed replica that comes back follows the leader, not an old copy.
         """
         for claim in self.claims if left.source in self.shared else ():
             is_same_copy = (claim.source, claim.node_id) == (left.source, left.node_id) and claim.id != left.id
@@ -156,6 +161,8 @@ class VolumeGroup:
                 continue
             if self._is_away(claim.node_id) or not self._is_in_use(claim):
                 yield claim
+                stored = self._view.find(VOLUME_CLAIMS, "slot", slot_key(*_slot(claim)))
+                yield from (one for one in stored if one.source == claim.source and one.used_at < claim.used_at)
 
     @cached_property
     def claims(self) -> list[VolumeClaim]:
@@ -174,6 +181,12 @@ class VolumeGroup:
 
     def _current(self, volume: str) -> list[VolumeClaim]:
         return self._current_by_volume.get(volume, [])
+
+    @cached_property
+    def _all_current(self) -> list[VolumeClaim]:
+        """The current claims on all shared volumes, without the released ones; newest first."""
+        claims = (claim for volume in self.shared for claim in self._current(volume) if not claim.is_released)
+        return sorted(claims, key=lambda claim: (claim.used_at, claim.id), reverse=True)
 
     @cached_property
     def _current_by_volume(self) -> dict[str, list[VolumeClaim]]:
@@ -199,16 +212,21 @@ class VolumeGroup:
         ]
 
     @cached_property
-    def _wanted_slots(self) -> set[tuple[str, int]]:
-        return {(name, task.slot) for name, task in self._tasks if task.is_wanted}
+    def _wanted_slots(self) -> dict[tuple[str, int], str]:
+        """The slots that have a wanted task, each with the node of the newest; empty while that has none."""
+        by_age = sorted(self._tasks, key=lambda pair: pair[1].created_at)
+        return {(name, task.slot): task.node_id for name, task in by_age if task.is_wanted}
+
+    def _is_leaving(self, claim: VolumeClaim) -> bool:
+        return self._is_in_use(claim) and self._wanted_slots[_slot(claim)] not in ("", claim.node_id)
 
     def _will_move(self, claim: VolumeClaim) -> bool:
         """Return whether a claim's slot is free to start on another node, and will take its followers along."""
-        return self._is_in_use(claim) and not self._is_tied(claim.node_id)
+        return self._is_leaving(claim) or (self._is_in_use(claim) and not self._is_tied(claim.node_id))
 
     def _is_outdated(self, claim: VolumeClaim) -> bool:
         """Return whether to ignore a claim that a slot has released or inherited, because the group is elsewhere."""
-        is_own = claim.service == owner_name(self._version.name).casefold()
+        is_own = claim.service == self.service.name.casefold()
         if claim.source not in self.shared or (is_own and not claim.is_released):
             return False
         nodes = {
@@ -231,9 +249,8 @@ class VolumeGroup:
             stored = (claim for name in self.services for claim in self._view.find(VOLUME_CLAIMS, "service", name))
             slots = {_slot(claim) for claim in stored if claim.node_id == node_id}
             slots.update((name, task.slot) for name, task in self._tasks if task.node_id == node_id)
-            current = (claim for volume in self.shared for claim in self._current(volume) if not claim.is_released)
             self._ties[node_id] = (
-                any(claim.node_id == node_id and not self._is_in_use(claim) for claim in current)
+                any(claim.node_id == node_id and not self._is_in_use(claim) for claim in self._all_current)
                 or self._is_only_node(node_id)
                 or any(self._waits_for(name, slot, node_id) for name, slot in slots)
             )
@@ -259,9 +276,10 @@ class VolumeGroup:
         return node is not None and suits_all(node) and not any(map(suits_all, others))
 
     def _is_away(self, node_id: str) -> bool:
+        """Return whether a node is removed, down, drained or leaving. One that the managers reboot will be back."""
         node = self._view.get(NODES, node_id)
-        if node is None:
-            return True
+        if node is None or is_rebooting(node):
+            return node is None
         return node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN or is_shutting_down(node)
 
 
@@ -278,13 +296,14 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
     if service is None or service.spec.mode.kind.is_global:
         return None
     services, users = _connected(view, service, mounts)
-    is_announced = START_NODES_LABEL in service.spec.labels
     shared = {volume for volume, count in users.items() if count > 1}
-    for volume in mounts.keys() & users.keys():
-        claims = view.find(VOLUME_CLAIMS, "volume", volume) if mounts[volume].read_only else ()
-        if (is_announced and len(services) == 1) or any(one.has_data and is_orphaned(view, one) for one in claims):
+    for volume in listed_in(service.spec, GROUP_LABEL):  # a deployer may write any names into the label
+        if volume in users or (volume.startswith(f"{service.stack}_") and not _is_remote(view, volume)):
             shared.add(volume)
-    return VolumeGroup(view, version, services, shared) if shared else None
+    for volume in (name for name in users.keys() & mounts.keys() if mounts[name].read_only):
+        if any(one.has_data and is_orphaned(view, one) for one in view.find(VOLUME_CLAIMS, "volume", volume)):
+            shared.add(volume)
+    return None if shared.isdisjoint(mounts) else VolumeGroup(view, version, services, shared)
 
 
 def group_of_service(view: StoreView, service: Service) -> VolumeGroup | None:
@@ -332,6 +351,12 @@ def _connected(
     own_name = service.name.casefold()
     services, users = {own_name: service}, Counter[str]()
     pending, seen = list(mounts.values()), set()
+    label = service.spec.labels.get(GROUP_LABEL)
+    for other in view.find(SERVICES, "stack", service.stack) if label and service.stack else ():
+        # The service that links two parts of a chain may be the last to be created.
+        if other.spec.labels.get(GROUP_LABEL) == label and other.id != service.id and _can_join(other):
+            services[other.name.casefold()] = other
+            pending += shareable_mounts(other.spec.task).values()
     while pending:
         mount = pending.pop()
         if mount.source in seen:
@@ -342,12 +367,16 @@ def _connected(
         users[mount.source] += mount.source in mounts
         for other in view.find(SERVICES, "volume", mount.source):
             name, other_mounts = other.name.casefold(), shareable_mounts(other.spec.task)
-            if name != own_name and not is_hook_job(name) and _is_same_volume(mount, other_mounts[mount.source]):
+            if name != own_name and _can_join(other) and _is_same_volume(mount, other_mounts[mount.source]):
                 users[mount.source] += 1
                 if name not in services:
                     services[name] = other
                     pending += other_mounts.values()
     return services, users
+
+
+def _can_join(service: Service) -> bool:
+    return not is_hook_job(service.name) and bool(shareable_volumes(service.spec))
 
 
 def _is_remote(view: StoreView, volume: str) -> bool:

@@ -14,14 +14,21 @@ from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
 from swarmpy.manager.policy.volume_groups import VolumeGroup
 from swarmpy.manager.scheduler.data_locality import unavailable_reason
-from swarmpy.manager.scheduler.filters import STATIC_FILTERS, NodeRequirements, check_ready, rejection_reason
+from swarmpy.manager.scheduler.filters import (
+    STATIC_FILTERS,
+    NodeRequirements,
+    check_capabilities,
+    check_ready,
+    rejection_reason,
+)
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskAllocation
 from swarmpy.manager.scheduler.placement import PlacementResult, place_on_predecessor_nodes, place_tasks
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.hook import is_hook_job, owner_name
-from swarmpy.model.shared_volumes import can_run_on, covers, start_nodes, total_reservations
+from swarmpy.model.hook import is_hook_job
+from swarmpy.model.shared_volumes import START_NODES_LABEL, can_run_on, covers, listed_in, total_reservations
 from swarmpy.model.task import Task
+from swarmpy.model.wishes import reports_shutdown
 from swarmpy.reasons import Reason
 
 
@@ -83,7 +90,7 @@ class GroupPlacer:
         """Return the node that suits most of the group, including the members that have no tasks yet; empty if none."""
         specs = [service.spec for service in self._group.services.values()]
         reserved = total_reservations(specs)
-        advised = start_nodes(self._group.services[owner_name(self._requirements.version.name).casefold()].spec.labels)
+        advised = listed_in(self._group.service.spec, START_NODES_LABEL)
         by_merit: dict[tuple[int, bool, bool], dict[str, NodeInfo]] = {}
         for node_id, info in self._node_set.nodes.items():
             if node_id not in tried and rejection_reason(self._requirements, info) is None:
@@ -121,7 +128,8 @@ class GroupPlacer:
         # A hook waits for capacity in any case: a migration of an empty volume must not succeed.
         filters = STATIC_FILTERS if is_hook_job(self._requirements.version.name) else self._requirements.filters
         for node_id, info in alone.items():
-            if not any(test(self._requirements, info) for test in filters if test is not check_ready):
+            passing = (check_ready, check_capabilities) if reports_shutdown(info.node) else (check_ready,)
+            if not any(test(self._requirements, info) for test in filters if test not in passing):
                 return self._node_set.nodes[node_id]
         return None
 

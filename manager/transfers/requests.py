@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from swarmpy.errors import precondition
 from swarmpy.manager.policy.data_moves import placement_obstacle, replica_data
 from swarmpy.manager.policy.volume_affinity import affinity_of, has_affinity, is_orphaned
+from swarmpy.manager.policy.volume_groups import VolumeGroup, group_of_service, volume_group
 from swarmpy.manager.policy.volume_users import (
     VolumeUser,
     active_transfer,
@@ -26,6 +27,7 @@ from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_l
 from swarmpy.manager.transfers.claims import affected_claims, affected_users
 from swarmpy.model import features
 from swarmpy.model.node import Node
+from swarmpy.model.shared_volumes import covers, total_reservations
 from swarmpy.model.states import Availability, NodeState, RestartCondition, enum_name
 from swarmpy.model.upgrade import version_key
 from swarmpy.model.volume_transfer import UNSAFE_RECEIVER, TransferKind, TransferStep, VolumeTransfer
@@ -77,12 +79,13 @@ def obstacle(view: StoreView, transfer: VolumeTransfer) -> str:
         _data_problems(view, transfer, len(users)),
         _placement_problems(view, transfer, node),
         *(_user_problems(view, transfer, node, user) for user in users),
+        _group_problems(view, transfer, node, users),
     )
     return next((problem for kind in problems for problem in kind), "")
 
 
 def volumes_used_with(view: StoreView, volume: str, node_id: str) -> tuple[str, ...]:
-    """Return a volume, and then all others on its node that must move with it because a replica writes to both."""
+    """Return a volume, and then all others on its node that must move with it because a replica or a group has both."""
     names = {claim.service for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)}
     names |= {claim.service for claim in current_claims(view, (volume,))}
     by_replica: dict[str, set[str]] = {}
@@ -90,6 +93,9 @@ def volumes_used_with(view: StoreView, volume: str, node_id: str) -> tuple[str, 
         for data in replica_data(view, service.spec):
             if data.claim.node_id == node_id and not data.claim.is_directory:
                 by_replica.setdefault(data.replica, set()).add(data.claim.source)
+        if (sharers := group_of_service(view, service)) is not None:
+            claims = (one for one in sharers.claims if one.node_id == node_id and one.service in sharers.services)
+            by_replica[service.name] = {claim.source for claim in claims}
     volumes = {volume}
     while more := {one for group in by_replica.values() if group & volumes for one in group} - volumes:
         volumes |= more
@@ -179,14 +185,40 @@ def _user_problems(view: StoreView, transfer: VolumeTransfer, node: Node, user: 
         yield f"the restart condition of {service.name} would not let it start again: change it, or scale it to 0"
     if transfer.is_in_place or task.node_id != transfer.old_node_id:
         return
-    if not task.slot or not has_affinity(version):
+    group = volume_group(view, version)
+    shared = frozenset() if group is None else group.shared
+    if not task.slot or not (has_affinity(version) or shared):
         reason = "is global" if not task.slot else "mounts it read-only or has volume affinity none"
         yield f"{service.name} {reason}, so it would not follow the data: change that, or stop the service first"
     mounts = mounted_volumes(version, task, view.get(NODES, task.node_id) or node)
     for volume in sorted(mounts.keys() & transfer.volumes):
-        if mounts[volume].read_only or volume not in mounted_volumes(version, task, node):
+        if (mounts[volume].read_only and volume not in shared) or volume not in mounted_volumes(version, task, node):
             yield f"{user.name} would not follow {volume}, which it mounts read-only or names after its node"
     affinity = affinity_of(view, task)
-    for claim in affinity.left_behind(node.id) if transfer.kind is TransferKind.MOVE else ():
+    # Nothing pins a reader to the new node, so it would return even to a directory that is not reported.
+    is_pinned = any(claim.source in transfer.volumes for claim in affinity.claims)
+    lacking = affinity.left_behind(node.id) if is_pinned or not shared else affinity.latest
+    for claim in lacking if transfer.kind is TransferKind.MOVE else ():
         if claim.source not in transfer.volumes and claim.node_id == transfer.old_node_id:
             yield f"{user.name} also has data in {claim.location}, which cannot be moved: put that data in a volume"
+
+
+def _group_problems(
+    view: StoreView, transfer: VolumeTransfer, node: Node, users: Sequence[VolumeUser]
+) -> Iterator[str]:
+    """Yield the reasons why a move would split the services that share volumes."""
+    stopped, seen = {user.task.id for user in users}, set[str]()
+    for user in users if transfer.kind is TransferKind.MOVE else ():
+        group = None if user.version.name.casefold() in seen else volume_group(view, user.version)
+        if group is not None:
+            seen.update(group.services)
+            yield from _split_problems(transfer, node, group, stopped)
+
+
+def _split_problems(transfer: VolumeTransfer, node: Node, group: VolumeGroup, stopped: set[str]) -> Iterator[str]:
+    staying = {t.service_id for t in group.placed_tasks if t.node_id == transfer.old_node_id and t.id not in stopped}
+    for name in sorted(service.name for service in group.services.values() if service.id in staying):
+        yield f"{name} shares a volume that has no data to move, so it would stay behind: stop the service first"
+    size = node.description.resources
+    if not covers(size.nano_cpus, size.memory_bytes, total_reservations(one.spec for one in group.services.values())):
+        yield f"the services that share {group.volume} reserve more than the node has: choose another node"

@@ -7,7 +7,7 @@ one group.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,13 +18,13 @@ from swarmpy.model.spec import Mount, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, VolumeAffinity
 from swarmpy.model.wishes import explain_placement_mismatch
 
-START_NODES_LABEL: Final = "swarmpy.shared-volumes.nodes"
-"""Marks a service of a stack that shares a volume, and lists the ids of nodes that suit its whole group.
+GROUP_LABEL: Final = "swarmpy.shared-volumes"
+"""Lists the shared volumes of the group that a service of a stack belongs to.
 
-A deploy creates services one after another, so the managers place the first without knowing the others. The label only
-guides that first choice: data and running tasks take precedence.
+A deploy creates services one after another, so without it the managers would place the first as if it were alone.
 """
-ANY_NODE: Final = "*"
+START_NODES_LABEL: Final = "swarmpy.shared-volumes.nodes"
+"""Lists ids of nodes that suit the whole group, unless all do. It counts only until the group has data or tasks."""
 
 
 @dataclass(frozen=True)
@@ -73,9 +73,9 @@ def sharing_services(specs: Sequence[ServiceSpec]) -> list[SharingServices]:
     return groups
 
 
-def start_nodes(labels: Mapping[str, str]) -> frozenset[str]:
-    """Return the ids of the nodes that a service's label recommends; empty if it names none."""
-    return frozenset(labels.get(START_NODES_LABEL, "").split(",")) - {"", ANY_NODE}
+def listed_in(spec: ServiceSpec, label: str) -> frozenset[str]:
+    """Return the items of `GROUP_LABEL` or `START_NODES_LABEL`; empty if the service lacks that label."""
+    return frozenset(filter(None, spec.labels.get(label, "").split(",")))
 
 
 def can_run_on(spec: ServiceSpec, node: Node) -> bool:

@@ -26,7 +26,8 @@ class VolumeClaim(Model, frozen=True):
         left_at: when a task of the slot started on another node, without this data, in wall seconds; 0 if none did, or
             once a user has acknowledged it.
         is_pinned: the slot's next task waits for this node, whatever its volume affinity.
-        is_superseded: a transfer has put the slot's data on another node, so this copy no longer counts.
+        is_superseded: this copy no longer counts, because a transfer has put the slot's data on another node, or
+            because another slot that shares the volume has left it behind.
     """
 
     id: str

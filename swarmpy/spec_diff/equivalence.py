@@ -15,12 +15,13 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.model.constraints import normalize_constraint
 from swarmpy.model.kernel import capability_name
-from swarmpy.model.shared_volumes import START_NODES_LABEL
+from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, FileReference, NetworkAttachment, ServiceMode, ServiceSpec
 from swarmpy.registry.reference import parse_reference
 
 IMAGE_LABEL: Final = "com.docker.stack.image"
 """Label with the image name from the stack file. The Docker CLI skips digest resolution while it is unchanged."""
+_HINT_LABELS: Final = (IMAGE_LABEL, GROUP_LABEL, START_NODES_LABEL)
 
 
 def are_equivalent(one: ServiceSpec, other: ServiceSpec) -> bool:
@@ -40,7 +41,7 @@ def normalize_spec(spec: ServiceSpec) -> ServiceSpec:
     networks = tuple(sorted(map(_normalize_attachment, task.networks), key=lambda attachment: attachment.target))
     return replace(
         spec,
-        labels={name: value for name, value in spec.labels.items() if name not in (IMAGE_LABEL, START_NODES_LABEL)},
+        labels={name: value for name, value in spec.labels.items() if name not in _HINT_LABELS},
         task=replace(task, container=_normalize_container(task.container), placement=placement, networks=networks),
         mode=_normalize_mode(spec.mode),
         update=replace(spec.update, is_said=False),

@@ -11,7 +11,8 @@ from swarmpy.model import colocation
 from swarmpy.model.mounts import is_on_one_node
 from swarmpy.model.node import Node
 from swarmpy.model.shared_volumes import (
-    ANY_NODE,
+    GROUP_LABEL,
+    START_NODES_LABEL,
     SharingServices,
     covers,
     peak_tasks,
@@ -75,14 +76,14 @@ class GroupReview:
             f"{_describe(self.group.volumes)}; to spread them, use a volume on a file server"
         )
 
-    def start_nodes(self) -> str:
-        """Return the value of `START_NODES_LABEL` for the group's services."""
-        suitable = self._suitable_nodes()
-        if len(suitable) in (0, len(colocation.available_nodes(self.nodes))):
-            return ANY_NODE
-        # Each group gets another sample of a large swarm.
-        suitable.sort(key=lambda node: sha256(f"{self.group.volumes[0]}/{node.id}".encode()).digest())
-        return ",".join(sorted(node.id for node in suitable[:MAX_START_NODES]))
+    def labels(self) -> dict[str, str]:
+        """Return the labels that tell the managers about the whole group before all its services exist."""
+        labels, suitable = {GROUP_LABEL: ",".join(self.group.volumes)}, self._suitable_nodes()
+        if 0 < len(suitable) < len(colocation.available_nodes(self.nodes)):
+            # Each group gets another sample of a large swarm.
+            suitable.sort(key=lambda node: sha256(f"{self.group.volumes[0]}/{node.id}".encode()).digest())
+            labels[START_NODES_LABEL] = ",".join(sorted(node.id for node in suitable[:MAX_START_NODES]))
+        return labels
 
     def _suitable_nodes(self) -> list[Node]:
         """Return the nodes on which all services may run, narrowed to those with their data, tasks and capacity."""

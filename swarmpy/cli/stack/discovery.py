@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.state import task_nodes
 from swarmpy.model import colocation
-from swarmpy.model.shared_volumes import START_NODES_LABEL, can_run_on, sharing_services
+from swarmpy.model.shared_volumes import GROUP_LABEL, can_run_on, sharing_services
 from swarmpy.model.states import NodeRole
 from swarmpy.stack.discovery import discovering_proxies, is_marked_for_a_proxy, mounts_docker_socket, reads_services
 from swarmpy.stack.discovery_advice import discovery_problem
@@ -71,7 +71,7 @@ async def check_discovery(
 
 def _kept_with(observer: ServiceSpec, specs: Sequence[ServiceSpec]) -> Collection[str]:
     """Return the names of the services that run on the observer's node because they share volumes with it."""
-    groups = sharing_services(specs) if START_NODES_LABEL in observer.labels else []
+    groups = sharing_services(specs) if GROUP_LABEL in observer.labels else []
     return [spec.name for group in groups if observer in group.specs for spec in group.specs]
 
 

@@ -11,7 +11,13 @@ import msgspec
 from swarmpy.cli.stack.state import task_nodes
 from swarmpy.model import colocation
 from swarmpy.model.mounts import local_mounts
-from swarmpy.model.shared_volumes import START_NODES_LABEL, shareable_volumes, sharing_services, total_reservations
+from swarmpy.model.shared_volumes import (
+    GROUP_LABEL,
+    peak_tasks,
+    shareable_volumes,
+    sharing_services,
+    total_reservations,
+)
 from swarmpy.model.spec import NO_RESOURCES, Resources
 from swarmpy.stack.shared_volumes import GroupReview, global_readers
 
@@ -31,8 +37,8 @@ async def check_shared_volumes(
     services: Sequence[StackService],
     existing: Sequence[Service],
     found: StackDiagnostics,
-) -> dict[str, str]:
-    """Warn of services that share a volume and will not run on one node. Return the labels for `with_start_nodes`.
+) -> dict[str, dict[str, str]]:
+    """Warn of services that share a volume and will not run on one node. Return labels by service name.
 
     Args:
         services: as the managers would store them.
@@ -48,15 +54,15 @@ async def check_shared_volumes(
     ]
     is_safe = (await client.cluster.get()).cluster.spec.has_safe_defaults
     reserved = await _reserved_by_others(client, groups)
-    labels: dict[str, str] = {}
+    labels: dict[str, dict[str, str]] = {}
     for group in groups:
         placed = await task_nodes(client, _deployed_members(group, existing))
         review = GroupReview(group, nodes, placed, reserved)
         problems = list(review.warnings() if is_safe else review.warnings_without_safe_defaults())
         warnings += problems if len(nodes) > 1 else ()
         if is_safe:
-            labels |= dict.fromkeys((spec.name for spec in group.specs), review.start_nodes())
-            if not problems and (note := review.note()):
+            labels |= dict.fromkeys((spec.name for spec in group.specs), review.labels())
+            if not problems and _is_new(group, existing) and (note := review.note()):
                 session.warn(f"Note: {note}")
     by_name = {one.spec.name: one for one in services}
     for name, message in warnings:
@@ -65,16 +71,22 @@ async def check_shared_volumes(
     return labels
 
 
-def with_start_nodes(stack: ConvertedStack, labels: Mapping[str, str]) -> ConvertedStack:
-    """Return the stack with `START_NODES_LABEL` on the services that `labels` has a value for."""
+def with_start_nodes(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) -> ConvertedStack:
+    """Return the stack with more labels, given by service name."""
 
     def labeled(service: StackService) -> StackService:
         if service.spec.name not in labels:
             return service
-        merged = {**service.spec.labels, START_NODES_LABEL: labels[service.spec.name]}
+        merged = {**service.spec.labels, **labels[service.spec.name]}
         return replace(service, spec=msgspec.structs.replace(service.spec, labels=merged))
 
     return replace(stack, services=[labeled(service) for service in stack.services])
+
+
+def _is_new(group: SharingServices, existing: Sequence[Service]) -> bool:
+    """Return whether a deploy adds a service or replicas to a group."""
+    counts = {one.name: peak_tasks(one.spec) for one in existing if GROUP_LABEL in one.spec.labels}
+    return any(peak_tasks(spec) > counts.get(spec.name, 0) for spec in group.specs)
 
 
 def _deployed_members(group: SharingServices, existing: Sequence[Service]) -> list[Service]:

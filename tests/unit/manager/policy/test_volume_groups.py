@@ -10,10 +10,12 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.command_runs import run_spec
 from swarmpy.manager.api.data_overrides import release_claims
+from swarmpy.manager.hooks.jobs import job_spec
 from swarmpy.manager.policy.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.policy.volume_groups import group_of_service
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS
-from swarmpy.model.shared_volumes import START_NODES_LABEL
+from swarmpy.model.release import UpdateHook
+from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceMode
 from swarmpy.model.states import Availability, Defaults, ModeKind, MountType, NodeState, UpdateOrder, VolumeAffinity
 from swarmpy.model.volume import OWNER_LABEL
@@ -40,7 +42,9 @@ def user(name, *volumes, options=None, start_nodes=None, mount_labels=None, **fi
         )
         for number, text in enumerate(volumes)
     )
-    labels = {} if start_nodes is None else {START_NODES_LABEL: start_nodes}
+    labels = (
+        {} if start_nodes is None else {STACK_LABEL: "s", GROUP_LABEL: "media,s_certs", START_NODES_LABEL: start_nodes}
+    )
     return replace(spec, labels=labels, task=replace(spec.task, container=replace(spec.task.container, mounts=mounts)))
 
 
@@ -119,11 +123,31 @@ async def test_a_deployer_cannot_join_another_stack_by_naming_its_volume():
         assert where(swarm, "app", "nginx", "external") == ["a", "b", "a"]
 
 
-@pytest.mark.parametrize(("start_nodes", "expected"), [("*", "aaa"), ("b,c", "bbb"), ("gone", "aaa"), (None, "abc")])
+@pytest.mark.parametrize(("start_nodes", "expected"), [("", "aaa"), ("b,c", "bbb"), ("gone", "aaa"), (None, "abc")])
 async def test_the_label_of_a_deploy_places_the_first_member_for_those_to_come(start_nodes, expected):
     async with safe_swarm() as swarm:
         await swarm.deploy(app(replicas=3, start_nodes=start_nodes))
         assert where(swarm, "app") == [expected]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_the_label_joins_the_ends_of_a_chain_before_its_link_exists(is_removed):
+    async with safe_swarm() as swarm:
+        await start_on_c(swarm, user("certbot", "s_certs", start_nodes=""))
+        if is_removed:
+            await swarm.remove("certbot")
+        await swarm.deploy(app(start_nodes=""))
+        assert where(swarm, "app") == ["c"]
+
+
+async def test_the_hook_of_a_reader_runs_with_the_data_or_waits_for_room():
+    async with safe_swarm() as swarm:
+        await start_on_c(swarm, app(memory=60))
+        await swarm.deploy(nginx(replicas=0, memory=60))
+        await swarm.deploy(job_spec(swarm.service("nginx"), UpdateHook(command=("check",))), "hook")
+        assert swarm.newest("hook").pending_reason.startswith("waits for node c, where it shares volume media")
+        await swarm.deploy(app(memory=10))
+        assert swarm.newest("hook").node_id == "c"
 
 
 async def test_a_new_group_gets_a_node_that_suits_its_stopped_members():
@@ -165,7 +189,7 @@ async def test_writers_with_data_on_different_nodes_stay_there_with_a_warning():
 @pytest.mark.parametrize("away", AWAY)
 async def test_a_group_leaves_a_lost_node_together_and_does_not_split_when_it_returns(away):
     async with safe_swarm() as swarm:
-        await deploy_all(swarm, app(replicas=3, start_nodes="*"), nginx(), user("worker", "media"), app(replicas=2))
+        await deploy_all(swarm, app(replicas=3, start_nodes=""), nginx(), user("worker", "media"), app(replicas=2))
         await swarm.set_node("a", **away)
         assert where(swarm, "app", "nginx", "worker") == ["bb", "b", "b"]
         assert swarm.service("app").data_left_behind.old_node == "a"
