@@ -31,6 +31,23 @@ services:
       rollback_config: {monitor: 1ms}
 volumes: {rows: {}}
 """
+SHARING_STACK = f"""
+x-quick: &quick {{image: "{IMAGE}", stop_signal: SIGKILL}}
+services:
+  app:
+    <<: *quick
+    command: sh -c 'echo uploaded > /media/file; sleep 3600'
+    healthcheck: {{test: [CMD, cat, /media/file], interval: 100ms}}
+    volumes: ["media:/media"]
+    deploy: {{replicas: 2, update_config: {{monitor: 1ms}}}}
+  nginx:
+    <<: *quick
+    command: sleep 3600
+    volumes: ["media:/media:ro"]
+    depends_on: {{app: {{condition: service_healthy}}}}
+    deploy: {{placement: {{constraints: [node.role==worker]}}, update_config: {{monitor: 1ms}}}}
+volumes: {{media: {{}}}}
+"""
 QUICK = ("--no-resolve-image", "--update-monitor", "1ms", "--stop-grace-period", "2s")
 UNTIL_STOPPED = "trap 'sleep 0.5; echo down >> /d/log; exit 0' TERM; echo up >> /d/log; sleep 3600 & wait"
 
@@ -132,6 +149,16 @@ async def test_redis_data_survives_update_restart_drain_and_redeploy(tmp_path):
         await waiting_reason(swarm, "shop_db")
         assert (await cli("service", "release", "shop_db.1")).out == "shop_db.1 is released\n"
         assert await redis(swarm, "llen", "rows") == "0"
+
+
+async def test_a_service_that_is_created_later_reads_what_the_first_has_written(tmp_path):
+    (stack := tmp_path / "stack.yml").write_text(SHARING_STACK)
+    async with OverlaySwarm(2) as swarm:
+        done = await swarm.manager.cli("stack", "deploy", "--strict", "--resolve-image", "never", "-c", str(stack), "m")
+        assert "all 2 replicas of m_app run on one node" in done.err
+        reader, _ = await only_task(swarm, "m_nginx")
+        assert {task.node_id for task in await swarm.running("m_app", 2)} == {reader.node_id}
+        assert swarm.run_in(reader, "cat", "/media/file").stdout == "uploaded\n"
 
 
 async def test_a_move_stops_the_writer_first_and_reports_its_data(tmp_path):

@@ -7,6 +7,7 @@
 5. Status agrees with traffic.
 6. Only a program that fails counts as a crash, never a deploy, a drain or a reboot.
 7. A node that cannot reach a peer keeps a listener for each route, and a task of each service's stable version.
+8. Services that share a volume run on one node (`sharing.py`).
 
 `operations.py` checks the parts of rules 1 and 4 that concern a single command.
 """

@@ -1,0 +1,71 @@
+"""Services that share volumes, in moves, reboots and releases on the simulated cluster of `production/`."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.errors import SwarmError
+from swarmpy.manager.store.tables import VOLUME_TRANSFERS
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.spec import Mount
+from swarmpy.model.states import MountType
+from swarmpy.rpc.convert import to_proto
+from tests.sim.production.cluster import NODE_NAMES
+from tests.sim.production.model import ADMIN, image
+from tests.sim.production.sharing import CERTS, MEDIA, NGINX, SHARERS, SharingOperations, sharer_spec
+from tests.sim.production.shop import Shop, scenario
+
+
+def nodes(world: Shop) -> list[str]:
+    return [node for name in SHARERS for node in world.nodes_of(name)]
+
+
+async def start_group(world: Shop) -> tuple[str, str]:
+    """Return the group's node, and another."""
+    await SharingOperations(world.cluster, world.model, random.Random(0)).create_sharers()
+    (home,) = set(nodes(world))
+    return home, next(name for name in NODE_NAMES if name != home)
+
+
+@scenario
+async def test_a_move_takes_the_whole_chain_along(world: Shop) -> None:
+    _, other = await start_group(world)
+    await world.cluster.call_transfers(ADMIN, "MoveVolume", name=MEDIA, to_node=other)
+    await world.until(lambda: all(one.has_ended for one in world.cluster.store.view().all(VOLUME_TRANSFERS)))
+    (transfer,) = world.cluster.store.view().all(VOLUME_TRANSFERS)
+    assert (transfer.volumes, transfer.error, nodes(world)) == ((MEDIA, CERTS), "", [other] * 5)
+    assert not await world.conditions()
+
+
+@scenario
+async def test_a_move_is_refused_if_a_reader_would_return_to_its_directory(world: Shop) -> None:
+    _, other = await start_group(world)
+    spec = sharer_spec(NGINX)
+    mounts = (*spec.task.container.mounts, Mount(MountType.BIND, "/srv/logs", "/logs"))
+    task = replace(spec.task, container=replace(spec.task.container, mounts=mounts))
+    await world.create(spec, "shop_logger", task=task)
+    with pytest.raises(SwarmError, match="also has data in directory /srv/logs"):
+        await world.cluster.call_transfers(ADMIN, "MoveVolume", name=MEDIA, to_node=other)
+
+
+@scenario
+async def test_readers_stay_with_the_data_while_its_node_reboots(world: Shop) -> None:
+    home, _ = await start_group(world)
+    await world.reboot(home)
+    await world.finish(always=lambda: set(nodes(world)) <= {home})
+    assert (world.rebooted(), nodes(world)) == ({home: 1}, [home] * 5)
+
+
+@scenario
+async def test_the_canary_of_a_reader_runs_with_the_data(world: Shop) -> None:
+    home, _ = await start_group(world)
+    old = world.cluster.service(NGINX)
+    task = replace(old.spec.task, container=replace(old.spec.task.container, image=image(1)))
+    spec = replace(old.spec, task=task, release=ReleasePolicy(canary_tasks=1))
+    await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=to_proto(spec))
+    await world.until(lambda: world.cluster.service(NGINX).release.stage is ReleaseStage.AWAITING_PROMOTION)
+    assert world.nodes_of(NGINX) == [home] * 3
