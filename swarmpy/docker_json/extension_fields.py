@@ -71,7 +71,7 @@ def mark_explicit_configs(requested: ServiceSpec, body: JsonObject) -> ServiceSp
 def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Service | None = None) -> ServiceSpec:
     """Record which update settings a client leaves to the swarm, in a new service or an update of `service`.
 
-    Docker's clients send back what they were shown. So a safe default that is echoed stays a default, and a config that
+    Docker's clients send back what they were shown. So a default that is echoed stays a default, and a config that
     `without_defaults` has hidden stays as it was.
     """
     was_omitted = omitted_paths(service.spec) if service else ()
@@ -81,8 +81,7 @@ def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Ser
         is_sent = bool(body.get_object(fields_by_path()[config].json).get_str(fields_by_path()[path].json))
         is_omitted = not is_sent
         if service is not None and is_sent:
-            value = attrgetter(path)
-            is_omitted = value(requested) == value(service.effective_spec) != value(service.spec)
+            is_omitted = path in was_omitted and _is_echo(path, requested, service)
             requested = with_fields(requested, service.spec, (path,)) if is_omitted else requested
         elif service is not None and getattr(service.spec, config) == _DEFAULT_UPDATE_CONFIG:
             is_omitted = path in was_omitted
@@ -91,6 +90,16 @@ def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Ser
     if before is None and not any(omitted.values()):
         return requested
     return replace(requested, omitted=replace(before or OmittedSettings(), **omitted))
+
+
+def _is_echo(path: str, requested: ServiceSpec, service: Service) -> bool:
+    """Return whether a client has sent the default that it was shown.
+
+    Docker's value is explicit after all if the same update would change the default, such as by publishing a port.
+    """
+    value = attrgetter(path)
+    updated = replace(service, spec=replace(requested, omitted=service.spec.omitted))
+    return value(requested) == value(service.effective_spec) == value(updated.effective_spec)
 
 
 def without_defaults(document: Document, spec: ServiceSpec) -> Document:

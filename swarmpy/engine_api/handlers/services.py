@@ -146,8 +146,8 @@ async def update(call: ApiCall) -> web.Response:
         return json_response({"Warnings": list(written.warnings) or None})
     body = await call.body()
     if call.profile is SocketAccessProfile.FULL:
-        requested = mark_omitted_settings(parse_service_request(body), body, service)
-        spec = preserve_extension_fields(mark_explicit_configs(requested, body), service.spec, body)
+        requested = preserve_extension_fields(parse_service_request(body), service.spec, body)
+        spec = mark_explicit_configs(mark_omitted_settings(requested, body, service), body)
     elif (restricted := restricted_update(body, service.effective_spec)) is not None:
         spec = with_allowed_changes(service.spec, restricted)
     else:

@@ -125,15 +125,24 @@ def test_docker_clients_get_defaults_for_the_fields_that_they_omit():
 
 @pytest.mark.parametrize("insert_defaults", [False, True])
 @pytest.mark.parametrize("flags", ["", "--update-delay 1s", "--update-order stop-first"])
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_docker_client_that_sends_back_what_it_read_changes_no_policy(insert_defaults, flags, is_older):
-    spec = from_flags(f"-p 80:80 {flags}")
-    service = stored(replace(spec, omitted=None) if is_older else spec)
+@pytest.mark.parametrize(("is_older", "is_safe"), [(False, True), (True, True), (False, False)])
+@pytest.mark.parametrize("port", ["", "-p 80:80"])
+def test_a_docker_client_that_echoes_a_spec_changes_no_policy(
+    insert_defaults, flags, is_older, is_safe, port
+):
+    spec = from_flags(f"{port} {flags}")
+    service = stored(replace(spec, omitted=None) if is_older else spec, is_safe=is_safe)
     shown = service_document(service)["Spec"]
     written = from_docker(shown if insert_defaults else without_defaults(shown, service.spec), service)
-    assert policy(written) == policy(service.spec)
+    assert (written.update, written.rollback, written.omitted) == (spec.update, spec.rollback, service.spec.omitted)
     with_volume = replace(written, task=from_flags("--mount type=volume,source=data,target=/d").task)
     assert policy(with_volume) == DOCKER
+
+
+def test_a_docker_client_can_publish_a_port_and_keep_stop_first():
+    service = stored(from_flags(""))
+    shown = service_document(service)["Spec"] | {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}
+    assert policy(from_docker(shown, service)) == ROLLS_BACK
 
 
 def test_a_docker_client_can_choose_start_first_under_dockers_defaults():
