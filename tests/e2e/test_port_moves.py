@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("haproxy")]
 ROUTE_PORT, HTTP_PORT, PLAIN_PORT = 8000, 8080, 8081
 POLICY = (
     *("--update-order", "start-first", "--rollback-order", "start-first"),
-    *("--update-monitor", "200ms", "--rollback-monitor", "200ms"),
+    *("--update-monitor", "200ms", "--rollback-monitor", "200ms", "--update-failure-action", "pause"),
 )
 
 

@@ -61,7 +61,8 @@ async def test_services_use_secrets_and_configs(tmp_path: Path) -> None:
         assert "secret site is in use by service web: " in refused.err
         listed = await manager.cli("service", "inspect", "--pretty", "web")
         assert "Secrets:\n site -> /run/secrets/site\nConfigs:\n site -> /etc/site.conf" in listed.out
-        await manager.cli("service", "update", "-d", *flags[:2], "--config-rm", "site", "--secret-rm", "site", "web")
+        removal = ("--config-rm", "site", "--secret-rm", "site", "--update-failure-action", "pause")  # no way back
+        await manager.cli("service", "update", "-d", *flags[:2], *removal, "web")
         for node in swarm.nodes:
 
             async def is_forgotten(node: Node = node) -> bool:

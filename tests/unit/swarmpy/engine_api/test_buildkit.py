@@ -17,6 +17,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
+from scripts.cluster.polling import until
 from swarmpy.build.buildah import Buildah, OutputCallback
 from swarmpy.buildkit.build import Builder
 from swarmpy.buildkit.control import BuildKit
@@ -114,7 +115,7 @@ async def engine(tmp_path: Path, program: Program) -> AsyncIterator[Path]:
     await web.UnixSite(runner, tmp_path / "docker.sock").start()
     yield tmp_path / "docker.sock"
     await runner.cleanup()
-    assert list(engine.build_temp_dir.iterdir()) == [], "what was sent lies about"
+    await until(lambda: not any(engine.build_temp_dir.iterdir()), what="the files of all builds are removed")
 
 
 @pytest.fixture
