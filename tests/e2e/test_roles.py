@@ -286,7 +286,7 @@ async def test_calls_on_objects(team):
                 if role in (ADMIN, None) and stack != HIDDEN:
                     continue  # all stacks are alike to them
                 role_on_stack = role if role in (ADMIN, None) else {OWN: role, VIEWED: VIEWER}.get(stack)
-                names_no_object = name.startswith("Create") or name in ("BeginUpload", "RollbackStack", "CheckSpec")
+                names_no_object = name.startswith(("Create", "Begin", "LocatePaths", "RollbackStack", "CheckSpec"))
                 is_hidden = role_on_stack is None and has_role(role, needed) and not names_no_object
                 expected = "allowed" if has_role(role_on_stack, needed) else "hidden" if is_hidden else "denied"
                 error = await team.call(token, method, fields(target))
