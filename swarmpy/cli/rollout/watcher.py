@@ -18,6 +18,7 @@ from swarmpy.client.early_exits import EARLY_S
 from swarmpy.client.waiting import follow
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.hook import HookState
+from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.states import TaskState
 
@@ -28,8 +29,8 @@ if TYPE_CHECKING:
     from swarmpy.client.rollout import Rollout
     from swarmpy.model.service import Service
 
-LISTENER_TIMEOUT_S: Final = 90.0
-"""How long to wait for a listener after all tasks have become ready without one, unless the service has a deadline."""
+WRONG_PORT_TIMEOUT_S: Final = 60.0
+"""How much longer to wait for a program that listens elsewhere. It may have opened a debug port first."""
 _LISTENER_POLL_INTERVAL_S: Final = 1.0
 _REFRESH_INTERVAL_S: Final = 0.25
 _ROLLOUT_FAILURES: Final = (Code.FAILED_PRECONDITION, Code.DEADLINE_EXCEEDED)
@@ -99,11 +100,13 @@ class RolloutWatcher:
         return progress
 
     async def _wait_for_a_listener(self) -> None:
-        """Give a program that listens nowhere more time than its node did, because it may only be slow to start."""
+        """Give a program that serves no port more time than its node did, because it may only be slow to start."""
         rollout = self.state.rollout()
-        if self._baseline.was_unserved or other_listeners(rollout) or not unserved_ports_problem(rollout):
+        if self._baseline.was_unserved or not unserved_ports_problem(rollout):
             return
-        loop, limit_s = asyncio.get_running_loop(), self.state.service.spec.release.deadline_s or LISTENER_TIMEOUT_S
+        loop, limit_s = asyncio.get_running_loop(), rollout.service.spec.release.deadline_s or DEFAULT_DEADLINE_S
+        if other_listeners(rollout):
+            limit_s = min(limit_s, WRONG_PORT_TIMEOUT_S)
         ends_at_s = loop.time() + limit_s
         self._board.note(f"{self.name}: nothing listens on its ports; waiting up to {format_seconds(limit_s)} more")
         while unserved_ports_problem(self.state.rollout()) and loop.time() < ends_at_s:
@@ -127,7 +130,9 @@ class RolloutWatcher:
     def _finish(self, rollout: Rollout) -> None:
         progress = rollout.progress
         if not progress.awaits and (problem := unserved_ports_problem(rollout)):
-            if not self._baseline.was_unserved:
+            # A retry of a deploy with a wrong port must not succeed. A worker with an unused port listens nowhere.
+            is_mistake = rollout.service.has_safe_defaults and (other_listeners(rollout) or rollout.service.spec.routes)
+            if is_mistake or not self._baseline.was_unserved:
                 raise precondition(problem)
             self._board.session.warn(f"Warning: {problem}")
         text = f"{progress.done}/{progress.wanted} {self._verb}"

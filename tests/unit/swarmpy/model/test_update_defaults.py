@@ -127,9 +127,7 @@ def test_docker_clients_get_defaults_for_the_fields_that_they_omit():
 @pytest.mark.parametrize("flags", ["", "--update-delay 1s", "--update-order stop-first"])
 @pytest.mark.parametrize(("is_older", "is_safe"), [(False, True), (True, True), (False, False)])
 @pytest.mark.parametrize("port", ["", "-p 80:80"])
-def test_a_docker_client_that_echoes_a_spec_changes_no_policy(
-    insert_defaults, flags, is_older, is_safe, port
-):
+def test_a_docker_client_that_echoes_a_spec_changes_no_policy(insert_defaults, flags, is_older, is_safe, port):
     spec = from_flags(f"{port} {flags}")
     service = stored(replace(spec, omitted=None) if is_older else spec, is_safe=is_safe)
     shown = service_document(service)["Spec"]

@@ -14,6 +14,7 @@ from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.service import SourceRevision, UpdateStatus, VersionOrigin
 from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.reasons import Reason
 from tests.support.control import NOW, run_all
 
 STACK = """
@@ -158,7 +159,7 @@ def test_a_log_that_cannot_be_quoted_does_not_hide_the_failure(deploy, monkeypat
 
 
 def test_a_service_that_serves_no_port_fails_unless_it_served_none_before(deploy, cluster, monkeypatch):
-    monkeypatch.setattr(watcher, "LISTENER_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(watcher, "DEFAULT_DEADLINE_S", 0.0)
     first = deploy(1, never_listens)
     assert (first.status, "s_web: converged" in first.out) == (1, False)
     assert first.err.startswith("Error: service s_web serves none of its ports (80/tcp): nothing listens there")
@@ -169,6 +170,18 @@ def test_a_service_that_serves_no_port_fails_unless_it_served_none_before(deploy
     assert deploy(2).err == second.err
 
 
+def test_repeating_a_deploy_with_a_wrong_port_fails_again(deploy, cluster, monkeypatch):
+    def listens_elsewhere(cluster, service):
+        never_listens(cluster, service)
+        cluster.put(replace(cluster.services[service.id], has_safe_defaults=True))
+        for task in list(cluster.tasks.values()):
+            cluster.put(replace(task, status_reason=Reason.LISTENS_ELSEWHERE, message="it listens on port 5000"))
+
+    monkeypatch.setattr(watcher, "WRONG_PORT_TIMEOUT_S", 0.0)
+    for attempt in (deploy(1, listens_elsewhere), deploy(1)):
+        assert (attempt.status, "it listens on port 5000" in attempt.err) == (1, True)
+
+
 def test_a_slow_program_may_open_its_port_after_its_task_has_become_ready(deploy, cluster, monkeypatch):
     def opens_its_port(rollout):
         cluster.put(replace(rollout.new_tasks[0], closed_ports=()))
@@ -177,7 +190,10 @@ def test_a_slow_program_may_open_its_port_after_its_task_has_become_ready(deploy
     monkeypatch.setattr(watcher, "_LISTENER_POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr(watcher, "other_listeners", opens_its_port)
     done = deploy(1, never_listens)
-    assert (done.status, "s_web: nothing listens on its ports; waiting up to 90 s more\n" in done.out) == (0, True)
+    assert (done.status, "s_web: nothing listens on its ports; waiting up to 10 minutes more\n" in done.out) == (
+        0,
+        True,
+    )
 
 
 def test_a_crash_while_other_services_are_awaited_is_noticed(deploy, cluster, monkeypatch):
