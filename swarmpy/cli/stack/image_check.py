@@ -49,9 +49,8 @@ async def find_missing_images(
         if error is None or image in in_use or not await is_missing(client, image, error, has_build=has_build):
             return
         fix = "add --build to build it" if has_build else "if the nodes can get it, add `--resolve-image never`"
-        problem = Problem("task.container.image", error.message)
-        if error.code is not Code.INVALID_ARGUMENT:
-            problem = Problem(problem.path, f"image {image} was not found ({error.message}); {fix}")
+        message = error.message if error.code is Code.INVALID_ARGUMENT else f"{error.message}; {fix}"
+        problem = Problem("task.container.image", message)
         found.extend(one for service in services for one in locate(service, [problem]))
 
     await asyncio.gather(*map(check, users))
