@@ -38,15 +38,20 @@ async def check_stack(
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
     request = await resolve_bind_mounts(session, client, request, existing, found)
-    found.raise_if_any()  # the other checks would blame the bind mounts that were not replaced
+    if (await client.cluster.get()).cluster.spec.has_safe_defaults:
+        reject_essential_keys(request.desired.services, {one.name for one in existing}, found)
     review = await review_request(session, client, request, existing, resolver)
+    # A bind mount with an error has not been replaced, and needs no permission once it is fixed.
+    places = {one.place for one in found.errors}
+    review.refusals = [one for one in review.refusals if one.place not in places]
+    if review.refusals or review.errors:
+        review.errors += found.errors
     review.raise_if_any(name)
+    found.raise_if_any()
     await check_volumes(client, name, request.desired, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
     start_nodes = await check_shared_volumes(session, client, after.services, existing, found)
     await check_discovery(session, client, with_start_nodes(after, start_nodes).services, existing, found)
-    if (await client.cluster.get()).cluster.spec.has_safe_defaults:
-        reject_essential_keys(request.desired.services, {one.name for one in existing}, found)
     if request.strict:
         found.make_strict()
     found.raise_if_any()
