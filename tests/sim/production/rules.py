@@ -18,6 +18,7 @@ from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.model.issues import Condition
 from swarmpy.model.states import NodeState, TaskState
 from tests.sim.production.cluster import SimulatedCluster
+from tests.sim.production.deploys import check_results
 from tests.sim.production.model import ADMIN, OFFICE, QUORUM, SERVICE_NAMES, SITE, WEB, LiveSettings, Model
 from tests.sim.production.worker import Process, Worker
 
@@ -72,6 +73,7 @@ async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
     _check_live_settings(cluster, model)
     await _check_data_issues(cluster, model)
     _check_waiting_clients(cluster, model)
+    await check_results(cluster, model.doomed)
     await _check_status(cluster)
     _check_crashes(cluster)
     await _check_rerouting(cluster)
