@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
+from swarmpy.cli.output.summaries import image_or_command
 from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.pages.base import PageContext
 from swarmpy.dashboard.pages.events import EventRow, event_rows, recent_events
@@ -21,7 +22,6 @@ from swarmpy.model.hook import hook_job_name
 from swarmpy.model.issues import ClusterIssue, Severity
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.parsing.images import without_digest
 from swarmpy.units import format_duration
 
 LOGS_BEFORE_S: Final = 300
@@ -109,7 +109,7 @@ def _version_entry(version: HistoryEntry, previous: HistoryEntry | None, steps: 
         title = f"Version {version.number} restored version {version.restored_from}"
     changed = [change.field for change in spec_changes(previous.spec, version.spec)] if previous else []
     details = (
-        without_digest(version.spec.task.container.image),
+        image_or_command(version.spec.task),
         f"commit {version.source.short}" if version.source else "",
         f"changed: {', '.join(changed)}" if changed else "",
         version.user and f"by {version.user}",
