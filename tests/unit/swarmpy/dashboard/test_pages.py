@@ -67,6 +67,11 @@ def alerts_with_markup():
     return SimpleNamespace(list=returning([receiver]), mutes=returning([mute]))
 
 
+def deploy_with_markup():
+    deploy = StackDeploy(X, X, user=X, source=SourceRevision(X), subject=X, author=X, message=X, urls=(X,))
+    return replace(deploy, result=DeployResult.SUCCEEDED, is_partial=True, services=(DeployedService(X),))
+
+
 def client_with_markup():
     """Return a cluster with markup in every string, even in those that validation would reject."""
     labels, files = {X: X, spec.STACK_LABEL: X}, (spec.FileReference(X),)
@@ -106,8 +111,7 @@ def client_with_markup():
         config,
     )
     client.services.history = returning([HistoryEntry(X, "s1", number, job, user=X, message=X) for number in (2, 1)])
-    deploy = StackDeploy(X, X, user=X, source=SourceRevision(X), subject=X, author=X, message=X, urls=(X,))
-    client.rows.append(replace(deploy, result=DeployResult.SUCCEEDED, is_partial=True, services=(DeployedService(X),)))
+    client.rows.append(deploy_with_markup())
     client.configs.get = returning(config)
     routed = RouteStatus("s1", X, route, 1, (CertificateStatus(X, X, X, 1.0, problem=X, fix=X),))
     client.routes.list = returning(RouteListing((routed,), (EdgeNodeStatus("n1", X, X, problems=(X,)),)))
