@@ -135,7 +135,7 @@ class VolumeGroup:
         return VolumeNodeAffinity(awaited, awaited, awaited) if awaited else affinity
 
     def warning(self, task: Task, node_id: str) -> str:
-        """Return what `service ps` shows for a task on this node; empty if it misses no data and no other member."""
+        """Return what `service ps` shows for a task on this node; empty if it misses no data."""
         own = affinity_with(self._view, task, self._version)
         if warning := own.warning(node_id):
             return warning
@@ -145,10 +145,6 @@ class VolumeGroup:
             if is_lacking and not any(claim.source == volume for claim in own.claims):
                 return f"its shared volume {volume} has its data on node {claims[0].node_name}"
         return ""
-
-    def _is_in_use(self, claim: VolumeClaim) -> bool:
-        """Return whether the claim's slot has a wanted task, and still writes to its volume."""
-        return _slot(claim) in self._wanted_slots and _writes(self.services[claim.service], claim.source)
 
     def displaced_with(self, left: VolumeClaim) -> Iterator[VolumeClaim]:
         """Yield the other members' claims on a copy that a leader has left behind, unless their slots stay with it.
@@ -216,6 +212,10 @@ class VolumeGroup:
         """The slots that have a wanted task, each with the node of the newest; empty while that has none."""
         by_age = sorted(self._tasks, key=lambda pair: pair[1].created_at)
         return {(name, task.slot): task.node_id for name, task in by_age if task.is_wanted}
+
+    def _is_in_use(self, claim: VolumeClaim) -> bool:
+        """Return whether the claim's slot has a wanted task, and still writes to its volume."""
+        return _slot(claim) in self._wanted_slots and _writes(self.services[claim.service], claim.source)
 
     def _is_leaving(self, claim: VolumeClaim) -> bool:
         return self._is_in_use(claim) and self._wanted_slots[_slot(claim)] not in ("", claim.node_id)

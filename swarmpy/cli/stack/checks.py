@@ -10,7 +10,7 @@ from swarmpy.cli.stack.bind_mounts import resolve_bind_mounts
 from swarmpy.cli.stack.discovery import check_discovery
 from swarmpy.cli.stack.preparation import check_volumes
 from swarmpy.cli.stack.review import review_request
-from swarmpy.cli.stack.shared_volumes import check_shared_volumes, with_start_nodes
+from swarmpy.cli.stack.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.stack.compose_defaults import reject_essential_keys
 from swarmpy.stack.diagnostics import StackDiagnostics
@@ -50,14 +50,14 @@ async def check_stack(
     found.raise_if_any()
     await check_volumes(client, name, request.desired, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
-    start_nodes = await check_shared_volumes(session, client, after.services, existing, found)
-    await check_discovery(session, client, with_start_nodes(after, start_nodes).services, existing, found)
+    group_labels = await check_shared_volumes(session, client, after.services, existing, found)
+    await check_discovery(session, client, with_labels(after, group_labels).services, existing, found)
     if request.strict:
         found.make_strict()
     found.raise_if_any()
     for warning in format_warnings(found.warnings):
         session.warn(f"Warning: {warning}")
-    return replace(request, desired=with_start_nodes(request.desired, start_nodes))
+    return replace(request, desired=with_labels(request.desired, group_labels))
 
 
 def _left_out(request: DeployRequest, existing: Sequence[Service]) -> list[StackService]:

@@ -71,7 +71,7 @@ async def check_shared_volumes(
     return labels
 
 
-def with_start_nodes(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) -> ConvertedStack:
+def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) -> ConvertedStack:
     """Return the stack with more labels, given by service name."""
 
     def labeled(service: StackService) -> StackService:

@@ -65,6 +65,12 @@ class SharingOperations(Operations):
         if all(node is not None and node.spec.availability is not Availability.DRAIN for node in self._nodes()):
             await self.drain()
 
+    async def acknowledge_each(self) -> None:
+        """Acknowledge the data left behind. Each call may free the group to move, and to leave data behind again."""
+        for name in sorted(self.model.left_behind):
+            self.model.left_behind.remove(name)
+            assert await self._call(OPERATOR, "AcknowledgeData", ref=name), "rule 7: the advice cannot be followed"
+
     def check_one_node(self) -> None:
         """Check rule 8. Tasks on a node that is down or drained are about to be replaced."""
         names = {node.name for node in colocation.available_nodes(filter(None, self._nodes()))}
@@ -83,7 +89,7 @@ SHARING_OPERATIONS = {
     Operations.move_volume: 4,
     SharingOperations.drain_to_the_end: 3,
     Operations.reboot: 1,
-    Operations.acknowledge_data: 2,
+    SharingOperations.acknowledge_each: 2,
     Operations.lose_node: 3,
     Operations.change_leader: 2,
     Operations.wait: 5,
