@@ -14,6 +14,7 @@ import pytest
 from tests.sim.production.cluster import simulated_cluster
 from tests.sim.production.model import Model
 from tests.sim.production.operations import DATA_OPERATIONS, OPERATIONS, Operations
+from tests.sim.production.project_files import FileOperations
 from tests.sim.production.rules import TaskObserver, check_rules
 from tests.sim.production.sharing import SHARING_OPERATIONS, SharingOperations
 from tests.sim.production.virtual_time import VirtualTimeLoop
@@ -41,6 +42,8 @@ async def simulate(seed: int, weights=OPERATIONS, kind=Operations) -> str:
                 await check_rules(cluster, model)
                 if isinstance(operations, SharingOperations):
                     operations.check_one_node()
+                if isinstance(operations, FileOperations):
+                    operations.check_files()
         except AssertionError as error:
             return "\n".join((str(error), *operations.log))
     return ""
@@ -57,6 +60,13 @@ def test_random_operations_keep_the_rules(seed: int) -> None:
 def test_random_moves_of_volumes_keep_the_rules(seed: int) -> None:
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         failure = runner.run(simulate(seed, DATA_OPERATIONS))
+    assert not failure, failure
+
+
+@pytest.mark.parametrize("seed", SEEDS[: max(len(SEEDS) // 4, 1)])
+def test_uploaded_files_keep_the_rules(seed: int) -> None:
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        failure = runner.run(simulate(seed, OPERATIONS, FileOperations))
     assert not failure, failure
 
 
