@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from typing import Final
 
 from swarmpy.model.spec import Mount, TaskSpec
@@ -14,6 +15,11 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
     | {"juicefs", "rclone", "s3fs", "seaweedfs", "sshfs"}
 )
 """Types of file systems that several nodes can mount at once."""
+
+
+def normalize_path(path: str) -> str:
+    """Return a mount's path in the form in which the node compares it: absolute, and without a trailing slash."""
+    return posixpath.normpath(f"/{path.lstrip('/')}")
 
 
 def writable_mounts(task: TaskSpec) -> list[Mount]:

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.model import constraints
 from swarmpy.model.host_paths import PathLocations
+from swarmpy.model.mounts import normalize_path
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.payloads import mounted_files
 from swarmpy.model.service import Service
@@ -56,11 +57,11 @@ class BindMount:
 
     @property
     def source(self) -> str:
-        return _normalize(self.mount.source)
+        return normalize_path(self.mount.source)
 
     @property
     def target(self) -> str:
-        return _normalize(self.mount.target)
+        return normalize_path(self.mount.target)
 
     @property
     def relative_source(self) -> str:
@@ -71,7 +72,7 @@ class BindMount:
     def hidden(self) -> frozenset[str]:
         """The paths below the target, and relative to it, at which the service mounts something else."""
         container, prefix = self.service.spec.task.container, f"{self.target}/"
-        targets = (*(_normalize(one.target) for one in container.mounts), *dict(mounted_files(container)))
+        targets = (*(normalize_path(one.target) for one in container.mounts), *dict(mounted_files(container)))
         return frozenset(one.removeprefix(prefix) for one in targets if one.startswith(prefix))
 
     def edit(self, source: str, target: str = "", *, read_only: bool = False) -> str:
@@ -114,11 +115,13 @@ class Deployed(NamedTuple):
 
     def bind_at(self, target: str) -> Mount | None:
         mounts = self.service.spec.task.container.mounts if self.service else ()
-        return next((one for one in mounts if one.type is MountType.BIND and _normalize(one.target) == target), None)
+        return next(
+            (one for one in mounts if one.type is MountType.BIND and normalize_path(one.target) == target), None
+        )
 
     def binds(self, source: str) -> bool:
         mounts = self.service.spec.task.container.mounts if self.service else ()
-        return any(one.type is MountType.BIND and _normalize(one.source) == source for one in mounts)
+        return any(one.type is MountType.BIND and normalize_path(one.source) == source for one in mounts)
 
     def has_archive(self, name: str) -> bool:
         secrets = self.service.spec.task.container.secrets if self.service else ()
@@ -261,7 +264,3 @@ def _eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[No
     matching = [node for node in nodes if all(constraints.matches(rule, node) for rule in rules)] or nodes
     is_active = (one for one in matching if one.spec.availability is Availability.ACTIVE)
     return [node for node in is_active if node.state is NodeState.READY] or matching
-
-
-def _normalize(path: str) -> str:
-    return posixpath.normpath(f"/{path.lstrip('/')}")

@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.model.mounts import normalize_path
 from swarmpy.model.payloads import archives
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType, Runtime, VolumeAffinity
@@ -42,9 +43,9 @@ def can_keep_volumes(spec: ServiceSpec) -> bool:
 
 def anonymous_paths(spec: ServiceSpec, image_volumes: Iterable[str]) -> set[str]:
     """Return the paths of a task's writable anonymous volumes: the spec's, and the image's without another mount."""
-    mounts = {_normalize(mount.target): mount for mount in spec.task.container.mounts}
+    mounts = {normalize_path(mount.target): mount for mount in spec.task.container.mounts}
     own = {path for path, mount in mounts.items() if _is_anonymous(mount)}
-    return own | (set(map(_normalize, image_volumes)) - mounts.keys() - archives(spec.task.container).keys())
+    return own | (set(map(normalize_path, image_volumes)) - mounts.keys() - archives(spec.task.container).keys())
 
 
 def discarded_paths(spec: ServiceSpec, image_volumes: Iterable[str]) -> list[str]:
@@ -55,20 +56,23 @@ def discarded_paths(spec: ServiceSpec, image_volumes: Iterable[str]) -> list[str
     container = spec.task.container
     if spec.mode.kind.is_job or spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         return []
-    covers = [*archives(container), *(_normalize(one.target) for one in container.mounts if one.type is MountType.BIND)]
+    covers = [
+        *archives(container),
+        *(normalize_path(one.target) for one in container.mounts if one.type is MountType.BIND),
+    ]
     paths = anonymous_paths(spec, image_volumes)
     return sorted(path for path in paths if not any(path.startswith(f"{cover}/") for cover in covers))
 
 
 def kept_paths(spec: ServiceSpec) -> set[str]:
     """Return the paths at which `keep_volumes` has mounted a volume."""
-    paths = ((_normalize(mount.target), mount.source) for mount in spec.task.container.mounts)
+    paths = ((normalize_path(mount.target), mount.source) for mount in spec.task.container.mounts)
     return {path for path, source in paths if source == _volume_name(spec, path)}
 
 
 def keep_volumes(spec: ServiceSpec, paths: Collection[str]) -> ServiceSpec:
     """Return the spec with a named volume at each of `paths` that has no mount, or an anonymous volume."""
-    mounts = {_normalize(mount.target): mount for mount in spec.task.container.mounts}
+    mounts = {normalize_path(mount.target): mount for mount in spec.task.container.mounts}
     labels = {STACK_LABEL: spec.labels[STACK_LABEL]}
     for path in sorted(anonymous_paths(spec, paths).intersection(paths)):
         mount = mounts.get(path, Mount(type=MountType.VOLUME, target=path))
@@ -78,15 +82,11 @@ def keep_volumes(spec: ServiceSpec, paths: Collection[str]) -> ServiceSpec:
 
 
 def _volume_name(spec: ServiceSpec, path: str) -> str:
-    """Return a name such as `shop_db_data-5e0c41a7`. The hash tells `/a/data` from `/b/data`."""
+    """Return a name such as `shop_db-data-5e0c41a7`. The hash tells `/a/data` from `/b/data`."""
     word = re.sub(r"[^A-Za-z0-9]", "", posixpath.basename(path))[:_MAX_WORD_LENGTH]
     owner = f"{spec.labels.get(STACK_LABEL)}\0{spec.name}\0{path}"
-    return f"{spec.name}_{word}-{sha256(owner.encode()).hexdigest()[:_HASH_LENGTH]}"
+    return f"{spec.name}-{word}-{sha256(owner.encode()).hexdigest()[:_HASH_LENGTH]}"
 
 
 def _is_anonymous(mount: Mount) -> bool:
     return mount.type is MountType.VOLUME and not mount.source and not mount.read_only
-
-
-def _normalize(path: str) -> str:
-    return posixpath.normpath(f"/{path.lstrip('/')}")

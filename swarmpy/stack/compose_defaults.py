@@ -78,7 +78,7 @@ def _fixed_addresses(keys: dict[str, YamlNode]) -> Iterable[tuple[str, YamlNode]
 def _mentions(spec: ServiceSpec, address: str) -> bool:
     container = spec.task.container
     settings = " ".join((*container.command, *container.args, *container.env, *container.hosts, *container.dns))
-    return re.search(rf"(?<![\d.]){re.escape(address)}(?!\d)", settings) is not None
+    return address in re.findall(r"[\d.]+", settings)
 
 
 def _keys(service: StackService) -> dict[str, YamlNode]:

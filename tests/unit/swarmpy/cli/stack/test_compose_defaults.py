@@ -53,7 +53,7 @@ def test_service_that_may_run_once_is_not_restarted_after_success(manager, clust
 
 def test_anonymous_volumes_get_names_that_later_deploys_keep(manager, cluster):
     first = volumes(deploy(manager, cluster, "image: db, volumes: [/logs/data/]"))
-    assert first == {"/logs/data/": "s_a_data-395f1eea", DATA: "s_a_data-65f05c3f"}
+    assert first == {"/logs/data/": "s_a-data-395f1eea", DATA: "s_a-data-65f05c3f"}
     assert manager(f"swarmpy stack plan {OPTIONS}").status == 0
     upgraded = volumes(deploy(manager, cluster, "image: 'db:2', volumes: [/logs/data/]"))
     assert upgraded.items() > first.items() and "/var/lib/db" in upgraded
