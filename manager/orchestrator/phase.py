@@ -44,8 +44,8 @@ class SlotUpdatePhase(enum.Enum):
 class SlotUpdateStatus:
     """A slot's update phase, the task responsible for it, and when it began (wall clock; 0 if unknown).
 
-    `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready. `proves_at` is set while
-    the task of an unproven version works; see `VersionProof.proves_at`.
+    `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready, and `is_kept` for the one whose
+    task waits for the proof. `proves_at` is set while the task of an unproven version works; see `proof.py`.
     """
 
     phase: SlotUpdatePhase
@@ -53,6 +53,7 @@ class SlotUpdateStatus:
     since: float = 0.0
     note: str = ""
     is_undisturbed: bool = False
+    is_kept: bool = False
     proves_at: float = 0.0
 
 
@@ -79,7 +80,8 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
         runs = any(task.state >= TaskState.STARTING for task in wanted_tasks) or not wanted_tasks
         phase = SlotUpdatePhase.OUTDATED if runs else SlotUpdatePhase.IDLE
         is_undisturbed = len(wanted_tasks) == 1 and head.is_endpoint and not head.serves_no_port
-        return SlotUpdateStatus(phase, head.id, is_undisturbed=is_undisturbed)
+        is_kept = any(map(context.proof.keeps, wanted_tasks))
+        return SlotUpdateStatus(phase, head.id, is_undisturbed=is_undisturbed, is_kept=is_kept)
     before = _predecessors(context, tasks, head)
     if not before and not (context.monitors_new_slots and _belongs_to_update(context, head)):
         return STEADY

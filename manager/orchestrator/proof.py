@@ -54,6 +54,7 @@ class VersionProof:
         *,
         tasks: Callable[[], Iterable[Task]],
         is_old: Callable[[Task], bool],
+        is_previous: Callable[[Task], bool],
         served_ports: Callable[[], Set[TargetPort]],
     ) -> None:
         """
@@ -61,10 +62,12 @@ class VersionProof:
             now: wall-clock seconds.
             tasks: returns the service's tasks, except those on nodes that are down.
             is_old: returns whether a task has another template than the current version.
+            is_previous: returns whether it has that of the last version whose update completed.
             served_ports: returns the ports that the previous version listened on.
         """
         self._service, self._now = service, now
         self._tasks, self._is_old, self._get_served_ports = tasks, is_old, served_ports
+        self._is_previous = is_previous
         self._is_needed = is_trying_new_version(service)
 
     @cached_property
@@ -90,15 +93,18 @@ class VersionProof:
             self._end(task, task.ready_since, monitor_s), self._end(task, task.status_at, min_uptime_s(self._service))
         )
 
+    def keeps(self, old: Task) -> bool:
+        """Return whether this is the old task that is to serve until the new version is proven."""
+        policy = active_policy(self._service)
+        ignores_failures = policy.failure_action is FailureAction.CONTINUE or policy.max_failure_ratio >= 1
+        if not self._is_needed or ignores_failures or not policy.monitor_s or not old.is_endpoint:
+            return False
+        return self._is_old(old) and self.proven_at > self._now and old.id == self._last_old_task_id
+
     def holds_until(self, old: Task, *, is_stop_first: bool) -> float:
         """Return the earliest wall-clock time at which an outdated task may be stopped; 0 if it may be now."""
         policy = active_policy(self._service)
-        ignores_failures = policy.failure_action is FailureAction.CONTINUE or policy.max_failure_ratio >= 1
-        if not self._is_needed or ignores_failures or not policy.monitor_s:
-            return 0.0
-        if not old.is_endpoint or not self._is_old(old):
-            return 0.0
-        if self.proven_at <= self._now or old.id != self._last_old_task_id:
+        if not self.keeps(old):
             return 0.0
         if is_stop_first and (not policy.parallelism or not self._has_candidate_outside(old)):
             return 0.0
@@ -129,9 +135,13 @@ class VersionProof:
 
     @cached_property
     def _last_old_task_id(self) -> str:
-        """The old task to keep. Updates go through the slots in ascending order, so it is the one that delays least."""
+        """The old task that is most likely to work. Among equals, it is that of the slot that is updated last."""
         serving = (task for task in self._tasks() if task.is_endpoint and self._is_old(task))
-        last = max(serving, key=lambda task: (not task.serves_no_port, -task.spec_version, task.place), default=None)
+        last = max(
+            serving,
+            key=lambda task: (not task.serves_no_port, self._is_previous(task), -task.spec_version, task.place),
+            default=None,
+        )
         return "" if last is None else last.id
 
     def _has_candidate_outside(self, old: Task) -> bool:

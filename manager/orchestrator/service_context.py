@@ -75,12 +75,14 @@ class ServiceContext:
         self._affinity, self._stays = affinity, stays
         self._lost: dict[str, bool] = {}
         self._differs: dict[int, bool] = {}
+        self._is_previous: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
         self.proof = VersionProof(
             service,
             now,
             tasks=lambda: (task for task in tasks() if not self.is_on_down_node(task)),
             is_old=lambda task: self.has_other_template(task.spec_version),
+            is_previous=lambda task: self._has_previous_template(task.spec_version),
             served_ports=served_ports,
         )
 
@@ -239,6 +241,12 @@ class ServiceContext:
                 self._version(number), self._version(self.service.spec_version)
             )
         return differs
+
+    def _has_previous_template(self, number: int) -> bool:
+        if number not in self._is_previous:
+            previous = self._version(self.previous_version)
+            self._is_previous[number] = not _templates_differ(self._version(number), previous)
+        return self._is_previous[number]
 
     def fits_placement(self, node_id: str) -> bool:
         fits = self._fits.get(node_id)

@@ -195,7 +195,8 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
 def _is_left_by_update(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether the update that began to replace a serving task with `head` has been replaced or rolled back."""
     is_unfinished = task.is_endpoint and task.spec_version != head.spec_version
-    return is_unfinished and context.is_outdated(head) and context.disposition(task) is NodeEffectOnTask.STAYS
+    is_superseded = context.is_outdated(head) or context.has_other_template(head.spec_version)  # as behind a canary
+    return is_unfinished and is_superseded and context.disposition(task) is NodeEffectOnTask.STAYS
 
 
 def _awaits_proof(context: ServiceContext, task: Task, plan: SlotPlan, *, is_stop_first: bool) -> bool:

@@ -195,7 +195,9 @@ def _next_slots(
         if delayed and len(outdated) > capacity:
             wakes.append(min(delayed))
     # Slots that are down or in a handover, perhaps through an interrupted update, use up the parallelism first.
-    chosen = nsmallest(capacity, outdated, key=lambda slot: (rollout.status(slot).is_undisturbed, slot))
+    chosen = nsmallest(
+        capacity, outdated, key=lambda slot: (rollout.status(slot).is_kept, rollout.status(slot).is_undisturbed, slot)
+    )
     switch = (*sorted(idle), *chosen)
     wake_at = min(wakes, default=math.inf)
     return switch, None if wake_at == math.inf else wake_at

@@ -19,14 +19,14 @@ def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:
 
 
 def previously_served_ports(view: StoreView, service: Service) -> set[TargetPort]:
-    """Return the ports on which any task listened that has the template which a rollback would restore."""
+    """Return the ports of the older tasks that are serving, and of those with the template that a rollback restores."""
     versions = view.find(SERVICE_VERSIONS, "service_id", service.id)
-    previous = find_rollback_version(service, versions)
-    if previous is None:
-        return set()
-    key, aliases = template_key(previous), aliases_by_version(view, service)
+    previous, aliases = find_rollback_version(service, versions), aliases_by_version(view, service)
+    key = None if previous is None else template_key(previous)
     numbers = {version.number for version in versions if template_key(version) == key}
-    tasks = (task for task in view.find(TASKS, "service_id", service.id) if task.spec_version in numbers)
-    return {
-        port for task in tasks if task.ready_since for port in served_by_task(task, aliases.get(task.spec_version, {}))
-    }
+    served: set[TargetPort] = set()
+    for task in view.find(TASKS, "service_id", service.id):
+        is_serving = task.is_endpoint and task.spec_version != service.spec_version
+        if is_serving or (task.ready_since and task.spec_version in numbers):
+            served.update(served_by_task(task, aliases.get(task.spec_version, {})))
+    return served
