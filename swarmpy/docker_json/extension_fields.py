@@ -99,7 +99,7 @@ def _is_echo(path: str, requested: ServiceSpec, service: Service) -> bool:
     """
     value = attrgetter(path)
     updated = replace(service, spec=replace(requested, omitted=service.spec.omitted))
-    return value(requested) == value(service.effective_spec) == value(updated.effective_spec)
+    return bool(value(requested) == value(service.effective_spec) == value(updated.effective_spec))
 
 
 def without_defaults(document: Document, spec: ServiceSpec) -> Document:
