@@ -196,8 +196,8 @@ class SimulatedCluster:
 
     @property
     def entry_node(self) -> Worker:
-        """The node to which clients connect."""
-        return next(worker for worker in self.workers.values() if worker.has_session)
+        """The node to which clients connect. One that is off the mesh serves nothing."""
+        return next(one for one in self.workers.values() if one.has_session and not self.node(one.name).is_off_mesh)
 
     def serving(self, name: str) -> list[Process]:
         """Return the ready tasks of a service on reachable nodes."""

@@ -12,18 +12,19 @@ from swarmpy.client.convergence import Convergence
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.volume_users import active_transfer
 from swarmpy.manager.store.tables import SECRETS, SERVICES
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
-from swarmpy.model.states import Availability, FailureAction, NodeState
+from swarmpy.model.spec import STACK_LABEL, OmittedSettings, ServiceSpec, UpdateConfig
+from swarmpy.model.states import Availability, Defaults, FailureAction, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import NODE_NAMES, SimulatedCluster
 from tests.sim.production.deploys import Deploy
 from tests.sim.production.model import ADMIN, DEPLOYER, OPERATOR, SERVICE_NAMES, WEB, LiveSettings, Model
-from tests.sim.production.worker import listening_port
+from tests.sim.production.worker import is_bad, listening_port
 
 REFUSALS = (Code.FAILED_PRECONDITION, Code.PERMISSION_DENIED, Code.NOT_FOUND)
 
@@ -57,6 +58,20 @@ class Operations:
         await self._deploy(
             rng.choice([ADMIN, DEPLOYER]), self.model.live.applied_to(spec) if spec.name == WEB else spec
         )
+
+    async def deploy_without_settings(self) -> None:
+        """Deploy an image of the web service that may fail only after it is ready, and leave the rest to the swarm."""
+        spec = self.cluster.service(WEB).spec
+        name = shop.image(next(self._numbers), listening_port(spec.task.container.image))
+        container = replace(spec.task.container, image=name + self.rng.choice(["", "-latecrash", "-deaf"]))
+        defaults = {"update": UpdateConfig(), "release": ReleasePolicy(), "omitted": OmittedSettings()}
+        await self._deploy(ADMIN, replace(spec, task=replace(spec.task, container=container), **defaults))
+
+    async def switch_defaults(self) -> None:
+        before, cluster = self._specs(), get_cluster(self.cluster.store.view())
+        spec = replace(cluster.spec, defaults=self.rng.choice([Defaults.SAFE, Defaults.SAFE, Defaults.DOCKER]))
+        await self._call(ADMIN, "UpdateCluster", version=cluster.version, spec=to_proto(spec))
+        assert self._specs() == before, "rule 1: switching the defaults changed a service"
 
     async def build_slowly(self) -> None:
         """Start a deploy or, if one is building, let it begin. It must lose if another has begun meanwhile."""
@@ -206,14 +221,14 @@ class Operations:
         response = await self._update(deploy.caller, spec, deploy_id=str(number), auth=auth)
         if not is_killed:
             await deploy.end(has_failed=response is None)
-        if is_killed or response is None or (is_new and "crash" in spec.task.container.image):
+        if is_killed or response is None or (is_new and spec.task.container.image.endswith("-crash")):
             self.model.doomed.add(deploy.caller.in_deploy)
 
     async def _change_live(self, caller, live: LiveSettings) -> None:
         before = self.cluster.service(WEB).spec
         if caller is DEPLOYER and not before.task.placement.constraints:
             caller = ADMIN  # the deployer's first change moves the tasks off the managers, which makes it a version
-        if "crash" in before.task.container.image and shop.METRICS_PORT in live.published ^ self.model.live.published:
+        if is_bad(before.task.container.image) and shop.METRICS_PORT in live.published ^ self.model.live.published:
             return  # the change would be a version that fails, and its automatic rollback rightly takes it back
         if await self._update(caller, live.applied_to(before)):
             self.model.live = live
@@ -236,9 +251,8 @@ class Operations:
             assert self._specs() == specs, "rule 4: a refused command changed a service"
             return None
         warnings = list(getattr(response, "warnings", ()))
-        if (
-            caller.user != DEPLOYER.user
-        ):  # what moves a deployer's tasks is a constraint that we add, so no warning will do
+        # What moves a deployer's tasks is a constraint that we add, so no warning will do.
+        if caller.user != DEPLOYER.user:
             self.model.excused.update(name for name in self.model.data_nodes if any(name in one for one in warnings))
         subject = ""
         if hasattr(response, "service"):
@@ -267,6 +281,8 @@ class Operations:
 
 OPERATIONS = {
     Operations.deploy: 6,
+    Operations.deploy_without_settings: 3,
+    Operations.switch_defaults: 1,
     Operations.deploy_again: 2,
     Operations.build_slowly: 2,
     Operations.change_route: 5,

@@ -8,19 +8,21 @@
 6. Only a program that fails counts as a crash, never a deploy, a drain or a reboot.
 7. A node that cannot reach a peer keeps a listener for each route, and a task of each service's stable version.
 8. Services that share a volume run on one node (`sharing.py`).
+9. An update to a bad version never stops the last task of a good one, unless that is a single stop-first replica.
 
 `operations.py` checks the parts of rules 1 and 4 that concern a single command.
 """
 
 from __future__ import annotations
 
-from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.policy.update_policy import is_trying_new_version
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_TRANSFERS
 from swarmpy.model.issues import Condition
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import NodeState, TaskState, UpdateOrder
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.deploys import check_results
 from tests.sim.production.model import ADMIN, OFFICE, QUORUM, SERVICE_NAMES, SITE, WEB, LiveSettings, Model
-from tests.sim.production.worker import Process, Worker
+from tests.sim.production.worker import Process, Worker, is_bad
 
 
 class TaskObserver:
@@ -51,6 +53,8 @@ class TaskObserver:
                 self._model.data_nodes.update(dict.fromkeys(transfer.volumes, transfer.node_id))
 
     def stopping(self, process: Process) -> None:
+        if process.version.name == WEB:
+            self._check_last_good_task(process)
         if process.version.name != QUORUM:
             return
         if process.reason == f"node {process.node} is down":
@@ -62,6 +66,20 @@ class TaskObserver:
             self._model.violations.append(
                 f"rule 3: member {process.slot} was stopped ({process.reason}) while {sorted(missing)} was missing"
             )
+
+    def _check_last_good_task(self, process: Process) -> None:
+        service, view = self.cluster.service(WEB), self.cluster.store.view()
+        is_bad_update = is_bad(service.spec.task.container.image) and is_trying_new_version(service)
+        if not is_bad_update or is_bad(process.image) or not process.reason.startswith("replaced by"):
+            return
+        if process.image != service.previous_spec.task.container.image:
+            return  # its own update never completed, so the managers cannot know that it is good
+        if service.desired_replicas == 1 and service.update_policy.order is UpdateOrder.STOP_FIRST:
+            return
+        serving = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
+        versions = [view.get(SERVICE_VERSIONS, task.service_version_id) for task in serving]
+        if all(is_bad(version.task.container.image) for version in versions):
+            self._model.violations.append(f"rule 9: the last good task, {process.id}, was stopped: {process.reason}")
 
     def rebooting(self, worker: Worker) -> None:
         if running := [one.version.name for one in worker.processes.values() if one.status.state is TaskState.RUNNING]:
@@ -128,13 +146,15 @@ def _check_waiting_clients(cluster: SimulatedCluster, model: Model) -> None:
 
 async def _check_status(cluster: SimulatedCluster) -> None:
     for name in SERVICE_NAMES:
-        backends = cluster.backends(cluster.service(name).id)
+        backends = [one for one in cluster.backends(cluster.service(name).id) if not one.closed_ports]
         ready = (await cluster.call(ADMIN, "GetService", ref=name)).status.ready
         assert ready == len(backends), f"rule 5: {name} shows {ready} ready tasks, but {len(backends)} get traffic"
         assert {one.task_id for one in backends} <= {one.id for one in cluster.serving(name)}, "rule 5: a dead backend"
     for route in (await cluster.route_listing()).routes:
         responders = list(cluster.responders(route.service_id, route.spec.port))
         assert all(responders), f"rule 5: requests for {route.spec.host} go to a port without a listener"
+        if all(one.status.closed_ports for one in responders):
+            responders = []  # they are only a last resort
         assert route.ready_tasks == len(responders), (
             f"rule 5: {route.spec.host} shows {route.ready_tasks} ready tasks, but {len(responders)} get its requests"
         )

@@ -1,6 +1,7 @@
 """A simulated node that speaks the dispatcher's protocol, with tasks, volumes and a load balancer's tables.
 
 An image's tag says how its tasks behave: `app:7-9000` listens on port 9000, and `app:8-8000-crash` exits at once.
+With `-latecrash` a task exits after it has become ready, and with `-deaf` it becomes ready without any listener.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from tests.sim.production.mesh import MeshDevice
 
 TICK_S = 0.5
 STARTUP_S = 2.0
+LATE_CRASH_S = 7.0
 DESCRIPTION = NodeDescription(capabilities=tuple(map(str, Capability)), engine_version=__version__)
 
 
@@ -60,6 +62,10 @@ class Process:
 
 def listening_port(image: str) -> int:
     return int(image.split("-")[1])
+
+
+def is_bad(image: str) -> bool:
+    return image.endswith(("crash", "deaf"))
 
 
 class Observer(Protocol):
@@ -151,12 +157,17 @@ class Worker:
         if self.returns_at is not None and now_s >= self.returns_at:
             self.returns_at, self.is_reachable = None, True
         for process in self.processes.values():
-            if process.status.state is not TaskState.RUNNING or process.status.ready:
-                continue
-            if "crash" in process.image or self.fails_new_tasks:
-                self._set_status(process, state=TaskState.FAILED, exit_code=1, error="exit code 1")
-            elif now_s >= process.status.at + STARTUP_S:
-                self._set_status(process, ready=True, ready_since=now_s)
+            if process.status.state is TaskState.RUNNING:
+                self._run(process, now_s)
+
+    def _run(self, process: Process, now_s: float) -> None:
+        status, uptime_s = process.status, now_s - process.status.at
+        fails_at_once = not status.ready and (process.image.endswith("-crash") or self.fails_new_tasks)
+        if fails_at_once or (process.image.endswith("-latecrash") and uptime_s >= LATE_CRASH_S):
+            self._set_status(process, state=TaskState.FAILED, ready=False, exit_code=1, error="exit code 1")
+        elif not status.ready and uptime_s >= STARTUP_S:
+            closed = tuple(port.target_port for port in status.host_ports if process.image.endswith("-deaf"))
+            self._set_status(process, ready=True, ready_since=now_s, closed_ports=closed)
 
     def peer(self) -> str:
         return "unix:"
