@@ -61,8 +61,8 @@ class RolloutGroup:
     def failed(self) -> list[str]:
         return [name for name, watcher in self._watchers.items() if watcher.has_failed]
 
-    async def wait_until(self, name: str, is_met: Condition, *, watch_others: bool) -> Progress:
-        """Wait until a service meets a condition, has converged or needs the user.
+    async def wait_until(self, name: str, is_met: Condition | None, *, watch_others: bool) -> Progress:
+        """Wait until a service meets a condition, if there is one, has converged or needs the user.
 
         Raises:
             SwarmError: it has failed or, with `watch_others`, another changed service has.

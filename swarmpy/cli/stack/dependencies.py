@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from swarmpy.errors import precondition
 from swarmpy.model.release_progress import awaits_hook
 from swarmpy.model.release_status import ReleaseAction
-from swarmpy.model.states import enum_name
-from swarmpy.stack.order import hook_dependencies
+from swarmpy.model.states import UpdateOrder, enum_name
+from swarmpy.stack.order import all_dependencies, hook_dependencies
+from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.rollout.group import Condition, RolloutGroup
+    from swarmpy.client.progress import Progress
     from swarmpy.model.service import Service
     from swarmpy.stack.order import StackService
+
+RESTART_TIMEOUT_S: Final = 120.0
+"""How long an update waits for a dependency without a condition, which may itself need that update."""
 
 
 class DependencyWaiter:
     """Holds a service back until its dependencies have run their before-update commands and met its conditions.
+
+    With safe defaults, an update also waits for the dependencies that the deploy starts or restarts. A good version
+    that cannot reach its database would otherwise exit, and be rolled back.
 
     Args:
         rollouts: has each service that the deploy has submitted or kept so far.
@@ -32,6 +41,7 @@ class DependencyWaiter:
         board: StatusBoard,
         rollouts: RolloutGroup,
         services: Sequence[StackService],
+        steps: Sequence[DeployStep],
         before_wait: Callable[[], None],
         *,
         detach: bool,
@@ -39,6 +49,11 @@ class DependencyWaiter:
         names, hooks = {one.short: one.spec.name for one in services}, hook_dependencies(services)
         self._hooks = {one.spec.name: [names[short] for short in hooks[one.short]] for one in services}
         self._conditions = {one.spec.name: [names[short] for short in one.after_healthy] for one in services}
+        self._dependencies = {
+            names[short]: [names[one] for one in found] for short, found in all_dependencies(services).items()
+        }
+        self._actions = {step.name: step.action for step in steps if step.action is not DeployAction.FREE_PORTS}
+        self._safely_updated = {step.name for step in steps if step.service and step.service.has_safe_defaults}
         self._board, self._rollouts = board, rollouts
         self._before_wait = before_wait
         self._detach = detach
@@ -72,14 +87,36 @@ class DependencyWaiter:
             return
         for dependency in dependencies:
             await self._wait_until(lambda one: one.converged, name, dependency)
+        if name in self._safely_updated and not self._detach:
+            others = (
+                submitted[one] for one in self._dependencies[name] if one in submitted and one not in dependencies
+            )
+            await self._wait_for_restarts(name, [one.name for one in others if self._is_restarting(one)])
 
-    async def _wait_until(self, is_met: Condition, name: str, dependency: str) -> None:
+    def _is_restarting(self, service: Service) -> bool:
+        """Return whether the deploy may have left a service without a running task for now."""
+        action, is_stop_first = self._actions.get(service.name), service.update_policy.order is UpdateOrder.STOP_FIRST
+        is_interrupted = action is DeployAction.CREATE or (action is DeployAction.UPDATE and is_stop_first)
+        return is_interrupted and not service.spec.mode.kind.is_job
+
+    async def _wait_for_restarts(self, name: str, dependencies: Sequence[str]) -> None:
+        try:
+            async with asyncio.timeout(RESTART_TIMEOUT_S):
+                for dependency in dependencies:
+                    await self._watch(None, name, dependency)
+        except TimeoutError:
+            self._board.note(f"{name}: no longer waiting for {join_words(dependencies)}")
+
+    async def _watch(self, is_met: Condition | None, name: str, dependency: str) -> Progress:
         self._before_wait()
         self._board.set(name, name, f"waiting for {dependency}")
         try:
-            progress = await self._rollouts.wait_until(dependency, is_met, watch_others=not self._detach)
+            return await self._rollouts.wait_until(dependency, is_met, watch_others=not self._detach)
         finally:
             self._board.remove(name)
+
+    async def _wait_until(self, is_met: Condition, name: str, dependency: str) -> None:
+        progress = await self._watch(is_met, name, dependency)
         if progress.awaits and not is_met(progress):
             state = "waits for promotion" if progress.awaits is ReleaseAction.PROMOTE else "has a paused update"
             raise precondition(

@@ -114,7 +114,12 @@ class _StackDeploy:
         services = await apply_compose_defaults(client, resolver, pinned, existing)
         self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)
         waiter = DependencyWaiter(
-            self._board, self._rollouts, request.whole or services, self._runner.flush_warnings, detach=request.detach
+            self._board,
+            self._rollouts,
+            request.whole or services,
+            self._steps,
+            self._runner.flush_warnings,
+            detach=request.detach,
         )
         awaited = waiter.awaited_by({one.spec.name for one in services})
         for service in (one for one in existing if one.name in awaited):

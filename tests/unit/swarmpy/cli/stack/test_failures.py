@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.rollout import group
+from swarmpy.cli.stack import dependencies
 from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
 from swarmpy.model.service import UpdateStatus, VersionOrigin
 from swarmpy.model.states import UpdateState
@@ -95,6 +96,41 @@ def test_a_condition_is_not_met_while_canaries_wait_for_promotion(manager, clust
     done = release(manager, cluster, services, {"web": awaits_promotion})
     assert (done.status, updated(cluster)) == (1, {"s_web"})
     assert "run `swarmpy service promote s_web`, and deploy again" in done.err
+
+
+def update_web_and_db(manager, cluster, outcome, db, *, web=succeeds, is_new=False, flags=""):
+    """Update `web` under safe defaults, in one deploy with the service that it depends on."""
+    services = {"web": {"depends_on": ["db"]}, "db": db}
+    manager.stdin = json.dumps({"services": {name: {"image": "x:1"} for name in (["web"] if is_new else services)}})
+    manager("swarmpy stack deploy --resolve-image never -d -c - s")
+    for service in list(cluster.services.values()):
+        cluster.put(replace(service, has_safe_defaults=True))
+    cluster.settle = lambda cluster, one: (outcome if one.name == "s_db" else web)(cluster, one)
+    manager.stdin = json.dumps({"services": {name: {"image": "x:2", **keys} for name, keys in services.items()}})
+    return manager(f"swarmpy stack deploy --resolve-image never {flags} -c - s")
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+def test_an_update_waits_for_a_dependency_that_the_deploy_starts_or_restarts(manager, cluster, is_new):
+    done = update_web_and_db(manager, cluster, pauses, {}, is_new=is_new)
+    assert (done.status, updated(cluster)) == (1, {"s_db"})
+    assert "  Not deployed: s_web\n" in done.err
+
+
+@pytest.mark.parametrize(
+    ("outcome", "db", "flags"),
+    [(pauses, {"ports": ["80:80"]}, ""), (pauses, {}, "-d"), (awaits_promotion, {}, "")],
+    ids=["start-first", "detached", "canary"],
+)
+def test_an_update_is_not_held_back_by_a_plain_dependency(manager, cluster, outcome, db, flags):
+    update_web_and_db(manager, cluster, outcome, db, flags=flags)
+    assert updated(cluster) == {"s_db", "s_web"}
+
+
+def test_the_wait_for_a_restarting_dependency_ends(manager, cluster, monkeypatch):
+    monkeypatch.setattr(dependencies, "RESTART_TIMEOUT_S", 0.05)
+    update_web_and_db(manager, cluster, hangs, {}, web=pauses)
+    assert updated(cluster) == {"s_db", "s_web"}
 
 
 def test_a_paused_update_ends_the_deploy_while_another_service_is_not_ready(manager, cluster):
