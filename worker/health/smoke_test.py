@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from typing import Final
 
@@ -19,17 +19,16 @@ _BROKEN_STATUSES: Final = (500, 502, 504)
 Probe = Callable[[HealthCheckConfig], Awaitable[ProbeResult]]
 
 
-async def run_smoke_test(test: SmokeTest, port: HostPort, probe: Probe) -> str:
-    """Return how the task on `port` fails a request that the old task handles; empty if it does not.
+async def smoke_test_failures(test: SmokeTest, port: HostPort, probe: Probe) -> AsyncIterator[str]:
+    """Yield how the task on `port` fails a request that the old task handles, once per attempt, until it passes.
 
-    Any doubt counts for the new task: the old one may not speak HTTP, may be unreachable, or may fail as well.
+    Any doubt counts for the new task: the old one may not speak HTTP, may be unreachable, or may fail as well. The old
+    task is asked only once, so that a later failure of it, or the loss of its node, does not let a broken version pass.
     """
     check = HealthCheckConfig(HealthCheckKind.HTTP, ports=(port,), path=test.path, host=test.host, timeout_s=_TIMEOUT_S)
     reference = HostPort(test.port, test.reference_port, address=test.reference_address)
     old = await probe(replace(check, ports=(reference,), timeout_s=_REFERENCE_TIMEOUT_S))
     if not 0 < old.http_status < 500:
-        return ""
-    new = await probe(check)
-    if new.http_status not in _BROKEN_STATUSES and not new.is_timeout:
-        return ""
-    return f"{new.output}, but the previous version responds with {old.http_status}"
+        return
+    while (new := await probe(check)).http_status in _BROKEN_STATUSES or new.is_timeout:
+        yield f"{new.output}, but the previous version responds with {old.http_status}"

@@ -166,9 +166,8 @@ class HealthMonitor:
         port = next((port for port in ports if test and port.target_port == TargetPort(test.port)), None)
         if test is None or port is None:
             return
-        while failure := await smoke_test.run_smoke_test(
-            test, port, partial(self._probe_with_retry, executor, tracked)
-        ):
+        probe = partial(self._probe_with_retry, executor, tracked)
+        async for failure in smoke_test.smoke_test_failures(test, port, probe):
             self._on_readiness_verdict(tracked, HealthCheckStatus.STARTING, failure)
             await self._clock.sleep(smoke_test.RETRY_DELAY_S)
 

@@ -73,6 +73,22 @@ async def test_the_smoke_test_fails_only_what_the_old_task_handles(monkeypatch, 
         assert harness.status().ready
 
 
+@pytest.mark.parametrize("later", [status(500), TIMEOUT, NOT_HTTP])
+async def test_a_failed_smoke_test_is_not_passed_by_a_later_failure_of_the_old_task(monkeypatch, later):
+    responses = {"192.0.2.1": status(200), "": status(500)}
+
+    async def probe(_task, _ports, check):
+        return responses[check.ports[0].address] if check.kind is HealthCheckKind.HTTP else ProbeResult(True)
+
+    async with runner_harness() as harness:
+        monkeypatch.setattr(harness.executor, "probe", probe)
+        await start(harness, smoke_test=SmokeTest(80, reference_address="192.0.2.1", reference_port=20000))
+        await harness.clock.advance(10.0)
+        responses["192.0.2.1"] = later
+        await harness.clock.advance(10.0)
+        assert not harness.status().ready
+
+
 async def test_a_closed_port_is_explained_by_the_other_listeners():
     async with runner_harness() as harness:
         harness.executor.probes["/"] = replace(REFUSED, listeners=(Listener("0.0.0.0", 5000, 1),))
