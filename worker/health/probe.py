@@ -35,7 +35,8 @@ class ProbeResult:
 
     `exit_code` follows Docker: a command's own code, 0 or 1 for other probes, and -1 for a timeout. `ports` is set only
     if the task turned out to listen on other host ports than it was given. `refused` has the TCP ports that certainly
-    have no listener, and `listeners` the task's own, if the probe was to explain a failure.
+    have no listener, and `listeners` the task's own, if the probe was to explain a failure. `is_unanswered`
+    means that an HTTP request timed out, or that its connection was refused or closed before any response.
     """
 
     passed: bool
@@ -46,7 +47,7 @@ class ProbeResult:
     refused: frozenset[TargetPort] = frozenset()
     listeners: tuple[Listener, ...] = ()
     http_status: int = 0
-    is_timeout: bool = False
+    is_unanswered: bool = False
 
     @property
     def exit_code(self) -> int:

@@ -86,14 +86,14 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
         async with asyncio.timeout(check.timeout_s):
             return await _http_get(check.path, check.host, port.reached_at(address), port)
     except TimeoutError:
-        return ProbeResult(False, f"no response to GET {check.path} within {check.timeout_s:g} s", is_timeout=True)
+        return ProbeResult(False, f"no response to GET {check.path} within {check.timeout_s:g} s", is_unanswered=True)
 
 
 async def _http_get(path: str, host: str, address: str, port: HostPort) -> ProbeResult:
     try:
         reader, writer = await asyncio.open_connection(address, port.port, limit=_MAX_HEAD_BYTES)
     except OSError as error:
-        return ProbeResult(False, _describe_connect_error(port, error))
+        return ProbeResult(False, _describe_connect_error(port, error), is_unanswered=True)
     try:
         origin = f"{host}\r\nX-Forwarded-Proto: https" if host else f"{address}:{port.port}"
         request = f"GET {path} HTTP/1.1\r\nHost: {origin}\r\nUser-Agent: swarmpy-health\r\n"
@@ -101,13 +101,15 @@ async def _http_get(path: str, host: str, address: str, port: HostPort) -> Probe
         await writer.drain()
         line = await reader.readline()
     except (OSError, ValueError) as error:
-        return ProbeResult(False, f"GET {path}: {error}")
+        return ProbeResult(False, f"GET {path}: {error}", is_unanswered=isinstance(error, OSError))
     finally:
         await _close(writer)
     return _evaluate_status_line(path, line)
 
 
 def _evaluate_status_line(path: str, line: bytes) -> ProbeResult:
+    if not line:
+        return ProbeResult(False, f"GET {path}: the connection was closed without a response", is_unanswered=True)
     fields = line.split(maxsplit=2)
     if len(fields) < 2 or not fields[0].startswith(b"HTTP/") or not fields[1].isdigit():
         shown = line[:_MAX_QUOTED_LENGTH].decode("latin-1").strip()

@@ -30,5 +30,5 @@ async def smoke_test_failures(test: SmokeTest, port: HostPort, probe: Probe) -> 
     old = await probe(replace(check, ports=(reference,), timeout_s=_REFERENCE_TIMEOUT_S))
     if not 0 < old.http_status < 500:
         return
-    while (new := await probe(check)).http_status in _BROKEN_STATUSES or new.is_timeout:
+    while (new := await probe(check)).http_status in _BROKEN_STATUSES or new.is_unanswered:
         yield f"{new.output}, but the previous version responds with {old.http_status}"

@@ -53,13 +53,14 @@ def http(port: HostPort, timeout_s: float = 5.0) -> HealthCheckConfig:
         (b"HTTP/1.1 404 Not Found\r\n\r\n", False, "GET /x: status 404"),
         (b"HTTP/1.1 503 Busy\r\n\r\n", False, "GET /x: status 503"),
         (b"SSH-2.0-x\r\n", False, "GET /x: the response is not HTTP: 'SSH-2.0-x'"),
-        (b"", False, "GET /x: the response is not HTTP: ''"),
+        (b"", False, "GET /x: the connection was closed without a response"),
     ],
 )
 async def test_http_passes_from_200_to_399(answer: bytes, passed: bool, output: str) -> None:
     async with server(answer) as port:
         result = await probe_http(http(port), "127.0.0.1")
     assert (result.passed, result.output) == (passed, output)
+    assert result.is_unanswered == (not answer)
 
 
 async def test_response_without_a_newline_fails() -> None:

@@ -18,7 +18,7 @@ from tests.unit.worker.task.test_runner import HEALTH, assignment, runner_harnes
 HTTP = TargetPort(80)
 PORTS = HealthCheckConfig(HealthCheckKind.TCP, ports=(HostPort(80, 80),), inferred=True)
 REFUSED = ProbeResult(False, "nothing listens", refused=frozenset({HTTP}))
-TIMEOUT = ProbeResult(False, "no response", is_timeout=True)
+TIMEOUT = ProbeResult(False, "no response", is_unanswered=True)
 NOT_HTTP = ProbeResult(False, "not HTTP")
 
 
