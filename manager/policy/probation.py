@@ -17,10 +17,11 @@ from swarmpy.manager.policy.port_moves import aliases_by_version
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import PortHistory, PublishMode, SmokeTest, TargetPort, Transport
+from swarmpy.model.endpoints import AppProtocol, PortHistory, PublishMode, SmokeTest, TargetPort, Transport
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
+from swarmpy.model.urls import NON_HTTP_PORTS
 
 MAX_PROBATION_S: Final = 5.0
 _MAX_TASKS: Final = 500
@@ -57,7 +58,10 @@ def _smoke_test(view: StoreView, service: Service, reference: Task) -> SmokeTest
 
 
 def _first_entry_point(spec: ServiceSpec) -> SmokeTest | None:
-    """Return a request that a client could send. Ports that expect TLS or a PROXY header are left alone."""
+    """Return a request that a client could send. Ports that expect TLS or a PROXY header are left alone.
+
+    So are the ports of other well-known protocols: Redis logs an HTTP request as an attack.
+    """
     has_header = {port.target for port in spec.endpoint.ports if port.proxy_protocol}
     skipped = has_header | {route.port for route in spec.routes if route.backend_tls}
     tests = [
@@ -68,5 +72,6 @@ def _first_entry_point(spec: ServiceSpec) -> SmokeTest | None:
         SmokeTest(port.target)
         for port in spec.endpoint.ports
         if port.publish and port.mode is PublishMode.INGRESS and port.transport is Transport.TCP
+        if port.app_protocol is AppProtocol.HTTP or port.target not in NON_HTTP_PORTS
     )
     return next((test for test in tests if test.port not in skipped), None)

@@ -15,7 +15,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
 
 _TLS_PORTS: Final = frozenset({443, 8443})
-_NON_HTTP_PORTS: Final = frozenset(
+NON_HTTP_PORTS: Final = frozenset(
     {21, 22, 25, 53, 389, 465, 587, 993, 1025, 1433, 1883, 2222, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017}
 )
 """Target ports of well-known other protocols. Any other TCP port is assumed to serve HTTP."""
@@ -37,7 +37,7 @@ def port_url(port: ServicePort, host: str) -> str:
     address = f"[{host}]:{port.published}" if ":" in host else f"{host}:{port.published}"
     if port.transport is Transport.UDP:
         return f"{address}/udp"
-    if port.target in _NON_HTTP_PORTS and port.app_protocol is not AppProtocol.HTTP:
+    if port.target in NON_HTTP_PORTS and port.app_protocol is not AppProtocol.HTTP:
         return address
     return (
         f"https://{address}".removesuffix(":443")

@@ -73,6 +73,7 @@ OLD_TASK = {"reference_address": "192.0.2.1", "reference_port": 20000}
         ({}, SmokeTest(80, **OLD_TASK)),
         ({"routes": (ROUTE,)}, SmokeTest(80, "www.shop.example", "/api", **OLD_TASK)),
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=81, published=8080),))}, SmokeTest(81, **OLD_TASK)),
+        ({"endpoint": EndpointSpec(ports=(PortSpec(target=6379, published=8080),))}, None),
         ({"routes": (replace(ROUTE, backend_tls=True),)}, None),
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=80, publish=False),))}, None),
         ({"omitted": OmittedSettings(update_failure_action=False)}, None),
