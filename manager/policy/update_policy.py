@@ -13,7 +13,8 @@ from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
-from swarmpy.model.states import UpdateState
+from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.model.task import Task
 from swarmpy.model.template import target_ports
 from swarmpy.units import format_duration
 
@@ -84,6 +85,17 @@ def format_deadline(service: Service) -> str:
 def active_policy(service: Service) -> UpdateConfig:
     """Return the policy for the current rollout: the rollback config during a rollback, otherwise the update config."""
     return service.rollback_policy if is_rollback(service) else service.update_policy
+
+
+def prefers_start_first(service: Service) -> bool:
+    """Return whether the order is start-first only by default. It then gives way to stop-first where it cannot work."""
+    configured = service.spec.rollback if is_rollback(service) else service.spec.update
+    return active_policy(service).order is not configured.order
+
+
+def has_fallen_back(service: Service, successor: Task) -> bool:
+    """Return whether a task waits for its predecessor to stop, although the default order is start-first."""
+    return successor.desired_state is TaskState.READY and not successor.hold_until and prefers_start_first(service)
 
 
 def with_cluster_defaults(view: StoreView, service: Service) -> Service:

@@ -15,7 +15,7 @@ from swarmpy.clock import Clock
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.pending_reasons import PendingReason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
-from swarmpy.manager.policy.update_policy import PAUSED, active_policy
+from swarmpy.manager.policy.update_policy import PAUSED, active_policy, has_fallen_back
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
 from swarmpy.manager.policy.volume_groups import VolumeGroup, volume_group
 from swarmpy.manager.policy.volume_users import held_by, holding_transfers
@@ -324,11 +324,17 @@ class Scheduler:
                 placement = replace(placement, waiting={reason: waiting})
         if tasks[0].pinned_to or placement.waiting:
             self._ranking = None  # tasks may be placed without the cached ranking knowing
-        if placement.waiting and not requirements.is_start_first:
-            placement = place_on_predecessor_nodes(
-                requirements, placement, self._predecessor_allocations(tasks, placement)
-            )
+        if placement.waiting:
+            allocations = self._predecessor_allocations(self._stop_first_tasks(requirements, tasks), placement)
+            placement = place_on_predecessor_nodes(requirements, placement, allocations)
         return placement
+
+    def _stop_first_tasks(self, requirements: NodeRequirements, tasks: Sequence[Task]) -> Sequence[Task]:
+        """Return the tasks whose predecessors would stop before they start."""
+        service = self._store.view().get(SERVICES, requirements.version.service_id)
+        if service is None or not requirements.is_start_first:
+            return tasks
+        return [task for task in tasks if has_fallen_back(service, task)]
 
     def _get_placer(self, requirements: NodeRequirements) -> TaskPlacer:
         """Return the `TaskPlacer` for a group's next tasks, reusing the cached one if nothing has changed since."""

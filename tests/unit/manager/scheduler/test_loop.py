@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import msgspec
+import pytest
 
 from swarmpy.manager.scheduler.loop import BATCH_SIZE, Scheduler
 from swarmpy.manager.scheduler.nodes import FAILURE_THRESHOLD, NodeSet, task_footprint
@@ -17,7 +18,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import NetworkAttachment, ServiceSpec, UpdateConfig
+from swarmpy.model.spec import EndpointSpec, NetworkAttachment, OmittedSettings, PortSpec, ServiceSpec, UpdateConfig
 from swarmpy.model.states import Availability, NetworkDriver, NodeState, TaskState, UpdateOrder
 from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
@@ -251,6 +252,20 @@ async def test_start_first_successor_does_not_use_its_predecessors_capacity() ->
         await put(store, TASKS, held)
         async with run_control_loops(Scheduler(store, FakeClock())):
             assert task(store, 1).pending_reason.startswith("no suitable node (insufficient resources")
+
+
+@pytest.mark.parametrize(("hold_until", "node_id"), [(0.0, "a"), (5000.0, "")], ids=["fallen back", "restart delay"])
+async def test_a_fallback_to_stop_first_uses_the_predecessors_capacity(hold_until: float, node_id: str) -> None:
+    spec = ServiceSpec(name="web", endpoint=EndpointSpec(ports=(PortSpec(target=80),)), omitted=OmittedSettings())
+    async with running_store() as store:
+        await put(store, NODES, make_node("a", cpus=1))
+        await put(store, SERVICE_VERSIONS, make_version(cpus=1))
+        await put(store, SERVICES, Service(id="web", spec=spec, has_safe_defaults=True))
+        await put(store, TASKS, msgspec.structs.replace(pending(1), id="old", state=TaskState.RUNNING, node_id="a"))
+        held = msgspec.structs.replace(pending(1), created_at=2.0, desired_state=TaskState.READY, hold_until=hold_until)
+        await put(store, TASKS, held)
+        async with run_control_loops(Scheduler(store, FakeClock())):
+            assert task(store, 1).node_id == node_id
 
 
 async def test_a_node_that_has_shrunk_takes_tasks_that_reserve_nothing() -> None:
