@@ -130,7 +130,7 @@ class NoticeTracker:
 def _one_off_hint(rollout: Rollout, exited: Task) -> Iterator[str]:
     """Yield the edit for a stack's new service that may not be meant to keep running. Compose would let it end."""
     service = rollout.service
-    if not service.stack or service.previous_spec or service.spec.endpoint.ports or service.spec.mode.kind.is_job:
+    if not service.stack or service.spec_version > 1 or service.spec.endpoint.ports or service.spec.mode.kind.is_job:
         return
     if exited.state is TaskState.COMPLETE:
         yield "  If it is meant to run once, give it `restart: on-failure` and deploy again."

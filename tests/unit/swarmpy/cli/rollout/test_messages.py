@@ -110,6 +110,9 @@ def test_a_new_service_that_may_be_a_one_off_gets_its_edit(state, condition, por
     exited, waiting = task(1, 1, **{**CRASHED, "state": state}), task(1, 1, state=TaskState.READY, created_at=9)
     ((_, _, *hints, _),) = timeline(rollout(exited, waiting, service=Service(id="s", spec=spec, spec_version=1)))
     assert [hint.split("`")[-2] for hint in hints] == ([edit] if edit else [])
+    rolled_back = Service(id="s", spec=spec, spec_version=3)  # it has no previous spec, but is not new
+    ((_, _, *hints, _),) = timeline(rollout(replace(exited, spec_version=3), service=rolled_back))
+    assert not hints
 
 
 def test_errors_that_always_differ_do_not_flood_the_output():
