@@ -23,6 +23,7 @@ from swarmpy.cli.stack.state import fetch_stack_state, list_stack_services
 from swarmpy.cli.stack.steps import StepRunner
 from swarmpy.errors import Code, SwarmError
 from swarmpy.stack.failure_report import failure_report
+from swarmpy.stack.named_hosts import with_named_hosts
 from swarmpy.stack.plan import DeployStep, plan_deploy
 
 if TYPE_CHECKING:
@@ -112,6 +113,8 @@ class _StackDeploy:
         ]
         pinned = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
         services = await apply_compose_defaults(client, resolver, pinned, existing)
+        if not request.detach and not request.whole:
+            services = with_named_hosts(services, {one.name for one in existing if one.has_safe_defaults})
         self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)
         waiter = DependencyWaiter(
             self._board,

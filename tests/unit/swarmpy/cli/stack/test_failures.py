@@ -15,6 +15,7 @@ from swarmpy.model.states import UpdateState
 from tests.support.control import run_all
 from tests.support.releases import rolled_back, with_canary
 
+DEPENDS_ON = {"depends_on": ["db"]}
 HOOK = {"x-swarmpy": {"before_update": {"command": "migrate"}}}
 
 
@@ -98,9 +99,9 @@ def test_a_condition_is_not_met_while_canaries_wait_for_promotion(manager, clust
     assert "run `swarmpy service promote s_web`, and deploy again" in done.err
 
 
-def update_web_and_db(manager, cluster, outcome, db, *, web=succeeds, is_new=False, flags=""):
+def update_web_and_db(manager, cluster, outcome, db, *, web=succeeds, is_new=False, flags="", link=DEPENDS_ON):
     """Update `web` under safe defaults, in one deploy with the service that it depends on."""
-    services = {"web": {"depends_on": ["db"]}, "db": db}
+    services = {"web": link, "db": db}
     manager.stdin = json.dumps({"services": {name: {"image": "x:1"} for name in (["web"] if is_new else services)}})
     manager("swarmpy stack deploy --resolve-image never -d -c - s")
     for service in list(cluster.services.values()):
@@ -124,6 +125,27 @@ def test_an_update_waits_for_a_dependency_that_the_deploy_starts_or_restarts(man
 )
 def test_an_update_is_not_held_back_by_a_plain_dependency(manager, cluster, outcome, db, flags):
     update_web_and_db(manager, cluster, outcome, db, flags=flags)
+    assert updated(cluster) == {"s_db", "s_web"}
+
+
+@pytest.mark.parametrize(
+    ("entry", "waits"),
+    [
+        ("DB_HOST=db", True),
+        ("DATABASE_URL=postgres://shop:secret@db/shop", True),
+        ("BROKERS=other:9092,db:9092", True),
+        ("POSTGRES_USER=db", False),
+        ("DATABASE_URL=postgres://db:secret@db.example.com/db", False),
+    ],
+)
+def test_an_update_waits_for_a_host_in_its_environment(manager, cluster, entry, waits):
+    update_web_and_db(manager, cluster, pauses, {}, link={"environment": [entry]})
+    assert updated(cluster) == ({"s_db"} if waits else {"s_db", "s_web"})
+
+
+def test_services_that_name_each_other_are_both_updated(manager, cluster):
+    db, link = {"environment": ["WEB_HOST=web"]}, {"environment": ["DB_HOST=db"]}
+    assert update_web_and_db(manager, cluster, succeeds, db, link=link).status == 0
     assert updated(cluster) == {"s_db", "s_web"}
 
 

@@ -1,0 +1,34 @@
+"""Dependencies that a Compose file leaves out, but that a service's environment shows, such as `DB_HOST=db`. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from swarmpy.stack.order import StackService, find_cycle
+
+_HOST_VARIABLE: Final = re.compile("HOST|SERVER|ADDR", re.IGNORECASE)
+_URL_HOST: Final = re.compile(r"(?://|@)([\w.-]+)(?:[/?]|$)")
+_HOST_WITH_PORT: Final = re.compile(r"(?<![\w.-])([\w.-]+):\d+\b")
+
+
+def with_named_hosts(services: Sequence[StackService], names: Collection[str]) -> list[StackService]:
+    """Make the services with these full `names` depend on those that they name as hosts, unless that closes a cycle."""
+    after = {service.short: service.after for service in services}
+    for service in (one for one in services if one.spec.name in names):
+        for host in _named_hosts(service):
+            if host in after and host not in after[service.short]:
+                extended = after | {service.short: (*after[service.short], host)}
+                after = after if find_cycle(extended) else extended
+    return [replace(service, after=after[service.short]) for service in services]
+
+
+def _named_hosts(service: StackService) -> Iterator[str]:
+    for entry in service.spec.task.container.env:
+        name, _, value = entry.partition("=")
+        if _HOST_VARIABLE.search(name):
+            yield value
+        yield from _URL_HOST.findall(value)
+        yield from _HOST_WITH_PORT.findall(value)
