@@ -266,8 +266,9 @@ def _link_error(link: str, target: str) -> SwarmError:
 
 
 def _limit_error(amount: str, shares: Counter[str], tracked: TrackedFiles | None) -> SwarmError:
-    largest = printable(shares.most_common(1)[0][0])
+    ((largest, share),) = shares.most_common(1)
+    part = f" (the largest part is {printable(largest)})" if share > 1 else ""
     fix = "mount only the parts that the service needs, or copy them into the image"
     if tracked is None:
         fix += "; without `:ro`, only the files that Git tracks are sent"
-    return invalid(f"it has {amount} (the largest part is {largest}): {fix}")
+    return invalid(f"it has {amount}{part}: {fix}")

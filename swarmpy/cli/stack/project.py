@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import os
+import shlex
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -40,7 +42,7 @@ def load_project(
         profiles=profiles,
     )
     if not files:
-        _name_unread_files(session, names[0], loaded.variables.get("COMPOSE_FILE", ""))
+        _check_unread_files(session, names[0], _listed_files(loaded.variables))
     return loaded, source
 
 
@@ -72,18 +74,43 @@ def _split_file_list(files: Sequence[str]) -> list[str]:
 def _find_default_file(session: Session) -> str:
     found = [name for name in DEFAULT_FILES if not is_missing(Path(name))]
     if not found:
-        raise usage_error("this directory has no compose.yaml or docker-compose.yml: name the Compose file with -c")
+        others = _listed_files(session.environ) or _find_above()
+        fix = f"add {_file_options(others)}" if others else "name the Compose file with -c"
+        raise usage_error(f"this directory has no compose.yaml or docker-compose.yml: {fix}")
     if len(found) > 1:
         session.warn(f"Warning: using {found[0]}, and not {' or '.join(found[1:])}: choose a file with -c")
     return found[0]
 
 
-def _name_unread_files(session: Session, name: str, compose_file: str) -> None:
-    """Name the files that Compose would read as well. They usually hold settings for development, such as debuggers."""
-    if compose_file not in ("", name):
-        session.warn(f"Warning: using {name}, and not COMPOSE_FILE={compose_file}: name each file to read with -c")
-    elif override := next((one for one in OVERRIDE_FILES if not is_missing(Path(one))), None):
-        session.warn(f"Note: {override} is not read: to include it, add `-c {name} -c {override}`")
+def _find_above() -> list[str]:
+    """Return the file that Compose would find in a parent directory, if any. It may be another project's."""
+    paths = (parent / name for parent in Path.cwd().parents for name in DEFAULT_FILES)
+    return next(([os.path.relpath(path)] for path in paths if os.path.lexists(path)), [])
+
+
+def _listed_files(variables: Mapping[str, str]) -> list[str]:
+    separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
+    return [name for name in variables.get("COMPOSE_FILE", "").split(separator) if name]
+
+
+def _check_unread_files(session: Session, name: str, listed: Sequence[str]) -> None:
+    """Name the files that Compose would read as well. They usually hold settings for development, such as debuggers.
+
+    Raises:
+        click.UsageError: Compose would read the `listed` files instead of this one.
+    """
+    unread = [one for one in listed if Path(one).resolve() != Path(name).resolve()]
+    if listed and len(unread) == len(listed):
+        fix = f"add {_file_options(listed)}, or {_file_options([name])}"
+        raise usage_error(f"COMPOSE_FILE does not list {name}, so choose what to read: {fix}")
+    if unread:
+        session.warn(f"Warning: using only {name}: to read all of COMPOSE_FILE, add {_file_options(listed)}")
+    elif not listed and (override := next((one for one in OVERRIDE_FILES if not is_missing(Path(one))), None)):
+        session.warn(f"Note: {override} is not read: to include it, add {_file_options([name, override])}")
+
+
+def _file_options(names: Sequence[str]) -> str:
+    return f"`{' '.join(f'-c {shlex.quote(name)}' for name in names)}`"
 
 
 def _read_commit(session: Session, directory: Path) -> SourceRevision | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import posixpath
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -121,6 +122,8 @@ def parse_mounts(
             found.append((key, _with_volume(mount, volume)))
         else:
             message = f'the volume "{mount.source}" is not declared: add it to the top-level volumes'
+            if os.path.lexists(directory / mount.source):
+                message += f"; to mount the project's own, write `./{mount.source}`"
             message += did_you_mean(mount.source, volumes.declared)
             diagnostics.error(node_at(YamlNode(keys, keys["volumes"].place), key), f"{path}.{key}", message)
     tmpfs = {"tmpfs": as_list(keys["tmpfs"])} if "tmpfs" in keys else {}

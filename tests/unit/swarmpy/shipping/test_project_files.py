@@ -158,6 +158,8 @@ def test_limits_name_the_largest_part(root, monkeypatch):
     monkeypatch.setattr(project_files, "MAX_ENTRIES", 8)
     with pytest.raises(SwarmError, match=r"more than 8 files \(the largest part is pages\)"):
         read(root, "site", read_only=True)
+    with pytest.raises(SwarmError, match="more than 8 files: mount only"):
+        read(root, "site/pages", read_only=True)
 
 
 def test_the_home_directory_is_never_the_project(tmp_path):

@@ -44,8 +44,31 @@ async def test_an_override_file_is_named_but_not_read(project):
     assert "add `-c compose.yaml -c compose.override.yaml`" in (await project.deploy()).err
     assert project.images == {"shop_web": "web:latest"}
     assert (await project.run("stack plan --resolve-image never -c compose.yaml shop")).err == ""
-    project.write("COMPOSE_FILE=prod.yaml", ".env")
-    assert "not COMPOSE_FILE=prod.yaml" in (await project.run("stack config")).err
+    project.write("COMPOSE_FILE=./compose.yaml:debug.yaml", ".env")
+    assert "add `-c ./compose.yaml -c debug.yaml`" in (await project.run("stack config")).err
+
+
+async def test_a_file_that_compose_would_not_read_is_not_deployed(project):
+    project.write("services: {web: {image: debug}}")
+    project.write("COMPOSE_FILE=base.yaml:prod.yaml", ".env")
+    assert "add `-c base.yaml -c prod.yaml`, or `-c compose.yaml`" in (await project.deploy(status=2)).err
+    assert project.specs == {}
+
+
+async def test_a_file_that_compose_would_find_elsewhere_is_named(project, monkeypatch):
+    project.write("services: {web: {image: web}}")
+    (project.directory / "src").mkdir()
+    monkeypatch.chdir(project.directory / "src")
+    assert "add `-c ../compose.yaml`" in (await project.deploy(status=2)).err
+    project.shell.environ["COMPOSE_FILE"] = "my prod.yaml"
+    assert "add `-c 'my prod.yaml'`" in (await project.deploy(status=2)).err
+
+
+async def test_a_file_that_is_mounted_without_a_dot_is_not_taken_for_a_volume(project):
+    project.write("services: {web: {image: web, volumes: ['site.json:/site.json']}}")
+    assert "./site.json" not in (await project.deploy(status=1)).err
+    project.write("{}", "site.json")
+    assert "to mount the project's own, write `./site.json`" in (await project.deploy(status=1)).err
 
 
 async def test_a_new_commit_redeploys_only_the_services_that_use_it(project):
