@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from swarmpy.client.release_reports import rollback_message
 from swarmpy.client.rollout import Rollout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.release_progress import is_update_open
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
 
 if TYPE_CHECKING:
@@ -28,6 +29,18 @@ def find_culprit(rollout: Rollout) -> Task | None:
 
 def _has_log(task: Task) -> bool:
     return task.state in (TaskState.RUNNING, TaskState.COMPLETE, TaskState.SHUTDOWN, TaskState.FAILED)
+
+
+async def recall_cause(client: Client, rollout: Rollout) -> list[str]:
+    """Return a line on why an update was rolled back, if the rollback has ended and its status no longer says why."""
+    service = rollout.service
+    if service.update_status.state is UpdateState.ROLLBACK_STARTED or rollback_message(service, rollout.version):
+        return []
+    try:
+        history = await client.services.history(service.id)
+    except SwarmError:  # the rollout's own error is the one to report
+        return []
+    return [f"Cause: {one.message}" for one in history if one.number == rollout.version and one.message]
 
 
 async def quote_task(client: Client, service_name: str, task: Task) -> list[str]:

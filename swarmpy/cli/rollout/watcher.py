@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from swarmpy.aio.cancellation import race
-from swarmpy.cli.rollout.failure import find_culprit, next_step, quote_task
+from swarmpy.cli.rollout.failure import find_culprit, next_step, quote_task, recall_cause
 from swarmpy.cli.rollout.notices import NoticeTracker
 from swarmpy.cli.rollout.ports import PortBaseline, other_listeners, unserved_ports_problem
 from swarmpy.cli.rollout.status import describe_availability, describe_progress, format_seconds
@@ -92,7 +92,8 @@ class RolloutWatcher:
                 self._finish(self.state.rollout())
         except SwarmError as error:
             self.has_failed = True
-            if error.retryable or error.code not in _ROLLOUT_FAILURES or self.state.is_overtaken or not self._notices:
+            has_state = self._notices is not None or self.state.is_rolled_back  # a finished rollback shows no progress
+            if error.retryable or error.code not in _ROLLOUT_FAILURES or self.state.is_overtaken or not has_state:
                 self._end_row("interrupted")
                 raise
             message = "\n".join((error.message, *await self._explain()))
@@ -150,7 +151,8 @@ class RolloutWatcher:
     async def _explain(self) -> list[str]:
         """Return the lines that follow the error. They are about the state after any automatic rollback."""
         culprit, is_rolled_back = find_culprit(self.state.rollout()), self.state.is_rolled_back
-        lines = await quote_task(self._client, self.name, culprit) if culprit else []
+        lines = await recall_cause(self._client, self.state.rollout()) if is_rolled_back else []
+        lines += await quote_task(self._client, self.name, culprit) if culprit else []
         if is_rolled_back:
             lines += await self._wait_for_rollback()
         rollout = self.state.rollout()

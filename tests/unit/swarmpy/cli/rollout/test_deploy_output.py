@@ -9,10 +9,13 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.cli.rollout import group, watcher
+from swarmpy.client.services import Services
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.service import SourceRevision, UpdateStatus, VersionOrigin
+from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.reasons import Reason
 from tests.support.control import NOW, run_all
@@ -136,6 +139,23 @@ def test_a_failure_is_explained_once_the_automatic_rollback_has_restored_the_ser
         "s_web (http://127.0.0.1:8080) is up: the previous version (1, commit 3f2a1c9) serves with 1 of 1 task.",
         "Fix the cause and deploy again; `swarmpy service ps s_web` lists the tasks.",
     ]
+
+
+def test_a_rollback_that_ended_before_the_wait_began_is_explained_too(deploy, monkeypatch):
+    def is_rejected(cluster, service):
+        restored = replace(service, spec=service.previous_spec, previous_spec=None, spec_version=3)
+        cluster.run_task(restored, 1)
+        set_status(cluster, restored, UpdateState.ROLLBACK_COMPLETED, "rollback completed")
+
+    async def history(self, ref):
+        return [HistoryEntry("2", ref, 2, ServiceSpec(), outcome=VersionOutcome.ROLLED_BACK, message="no space left")]
+
+    monkeypatch.setattr(Services, "history", history)
+    deploy(1)
+    error, cause, availability, _ = deploy(2, is_rejected).err.splitlines()
+    assert error.startswith("Error: service s_web was rolled back")
+    assert cause == "Cause: no space left"
+    assert availability.startswith("s_web (http://127.0.0.1:8080) is up: ")
 
 
 @pytest.mark.parametrize(

@@ -79,6 +79,8 @@ def test_a_failed_hook_keeps_direct_and_indirect_dependents_on_their_release(man
     assert done.err.splitlines() == [
         "Error: service s_web: the before-update command failed",
         "rolled back to version 1",
+        "s_web is up: the previous version (1) serves with 1 of 1 task.",
+        "Fix the cause and deploy again; `swarmpy service ps s_web` lists the tasks.",
         "The deploy of stack s is incomplete:",
         "  Updated: s_cache",
         "  Rolled back: s_web",
