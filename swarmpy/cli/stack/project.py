@@ -102,7 +102,7 @@ def _check_unread_files(session: Session, name: str, listed: Sequence[str]) -> N
     unread = [one for one in listed if Path(one).resolve() != Path(name).resolve()]
     if listed and len(unread) == len(listed):
         fix = f"add {_file_options(listed)}, or {_file_options([name])}"
-        raise usage_error(f"COMPOSE_FILE does not list {name}, so choose what to read: {fix}")
+        raise usage_error(f"the variable COMPOSE_FILE does not list {name}, so choose what to read: {fix}")
     if unread:
         session.warn(f"Warning: using only {name}: to read all of COMPOSE_FILE, add {_file_options(listed)}")
     elif not listed and (override := next((one for one in OVERRIDE_FILES if not is_missing(Path(one))), None)):
