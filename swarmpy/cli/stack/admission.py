@@ -57,10 +57,6 @@ class StackReview:
         self.refusals += locate(declared, check.refusals)
         self.errors += locate(declared, conflicts)
 
-    def raise_if_any(self, name: str) -> None:
-        if self.refusals or self.errors:
-            raise deploy_error(self.user, name, self.refusals, self.errors)
-
 
 async def admit_stack(
     session: Session,
@@ -81,7 +77,8 @@ async def admit_stack(
     if client.has_node:
         return desired  # whoever can open a node's socket is an admin, whose specs are stored as they are
     review = await review_stack(session, client, name, desired, data, existing, resolver, prune=prune)
-    review.raise_if_any(name)
+    if review.refusals or review.errors:
+        raise deploy_error(review.user, name, review.refusals, review.errors)
     return review.stack
 
 

@@ -14,11 +14,13 @@ from swarmpy.cli.stack.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.stack.compose_defaults import reject_essential_keys
 from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.refusals import deploy_error
 from swarmpy.stack.warning_format import format_warnings
 
 if TYPE_CHECKING:
     from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.admission import StackReview
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
     from swarmpy.model.service import Service
@@ -41,13 +43,7 @@ async def check_stack(
     if (await client.cluster.get()).cluster.spec.has_safe_defaults:
         reject_essential_keys(request.desired.services, {one.name for one in existing}, found)
     review = await review_request(session, client, request, existing, resolver)
-    # A bind mount with an error has not been replaced, and needs no permission once it is fixed.
-    places = {one.place for one in found.errors}
-    review.refusals = [one for one in review.refusals if one.place not in places]
-    if review.refusals or review.errors:
-        review.errors += found.errors
-    review.raise_if_any(name)
-    found.raise_if_any()
+    _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
     await check_volumes(client, name, request.desired, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
     group_labels = await check_shared_volumes(session, client, after.services, existing, found)
@@ -58,6 +54,16 @@ async def check_stack(
     for warning in format_warnings(found.warnings):
         session.warn(f"Warning: {warning}")
     return replace(request, desired=with_labels(request.desired, group_labels))
+
+
+def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> None:
+    """Raise one error with the problems of both, if there are any."""
+    # A bind mount with an error has not been replaced, and needs no permission once it is fixed.
+    places = {one.place for one in found.errors}
+    refusals = [one for one in review.refusals if one.place not in places]
+    if refusals or review.errors:
+        raise deploy_error(review.user, name, refusals, [*review.errors, *found.errors])
+    found.raise_if_any()
 
 
 def _left_out(request: DeployRequest, existing: Sequence[Service]) -> list[StackService]:

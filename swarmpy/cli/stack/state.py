@@ -29,8 +29,6 @@ async def fetch_stack_state(client: Client, name: str) -> tuple[list[Service], l
 
 async def task_nodes(client: Client, services: Iterable[Service]) -> dict[str, set[str]]:
     """Return, by service name, the ids of the nodes that have wanted tasks of these services."""
-    from swarmpy.client import TaskFilter
-
     names = {service.id: service.name for service in services}
     found: dict[str, set[str]] = {}
     for task in await client.tasks.list(TaskFilter(service_ids=tuple(names))) if names else ():
