@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.cli.stack.preparation import resolve_images
 from swarmpy.stack.anonymous_volumes import anonymous_paths, can_keep_volumes, keep_volumes, kept_paths
 from swarmpy.stack.compose_defaults import with_restart_default
 
@@ -14,27 +15,27 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.model.service import Service
     from swarmpy.model.spec import ServiceSpec
-    from swarmpy.stack.order import StackService
+    from swarmpy.stack.convert import ConvertedStack
 
 
 async def apply_compose_defaults(
-    client: Client, resolver: ServiceImageResolver, services: Iterable[StackService], existing: Iterable[Service]
-) -> list[StackService]:
-    """Return the services, whose images are pinned, with the defaults of a swarm that has the safe ones.
+    client: Client, resolver: ServiceImageResolver, stack: ConvertedStack, existing: Iterable[Service]
+) -> ConvertedStack:
+    """Return the stack with its images pinned and, on a swarm with safe defaults, with those of Compose.
 
     A volume that an earlier deploy has named stays mounted whatever the defaults are, because it has the data.
     """
     is_safe = (await client.cluster.get()).cluster.spec.has_safe_defaults
-    by_name = {service.name: service.spec for service in existing}
+    by_name = {service.name: service for service in existing}
     found = []
-    for service in services:
-        deployed = by_name.get(service.spec.name)
+    for service in await resolve_images(resolver, stack.services, by_name.values()):
+        deployed = by_name[service.spec.name].spec if service.spec.name in by_name else None
         spec = with_restart_default(service, deployed) if is_safe else service.spec
         if can_keep_volumes(spec):
             new = await _new_paths(resolver, spec, deployed) if is_safe else set()
             spec = keep_volumes(spec, new | (kept_paths(deployed) if deployed else set()))
         found.append(replace(service, spec=spec))
-    return found
+    return replace(stack, services=found)
 
 
 async def _new_paths(resolver: ServiceImageResolver, spec: ServiceSpec, deployed: ServiceSpec | None) -> set[str]:

@@ -17,7 +17,7 @@ from swarmpy.cli.stack.data import apply_data, list_data, remove_data, unused_da
 from swarmpy.cli.stack.dependencies import DependencyWaiter
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
 from swarmpy.cli.stack.ordering import DeployOrder
-from swarmpy.cli.stack.preparation import drop_disallowed_settings, resolve_images
+from swarmpy.cli.stack.preparation import drop_disallowed_settings
 from swarmpy.cli.stack.report import describe_sites, repeat_unset_variables, summarize
 from swarmpy.cli.stack.state import fetch_stack_state, list_stack_services
 from swarmpy.cli.stack.steps import StepRunner
@@ -100,8 +100,9 @@ class _StackDeploy:
         """Submit the networks, then the secrets and configs, then the services in the order of their dependencies."""
         session, client, request, resolver = self._session, self._client, self._request, self._resolver
         existing, tasks = await fetch_stack_state(client, request.name)
+        completed = await apply_compose_defaults(client, resolver, built, existing)
         admitted = await admit_stack(
-            session, client, request.name, built, request.data, existing, resolver, prune=request.prune
+            session, client, request.name, completed, request.data, existing, resolver, prune=request.prune
         )
         known = await list_data(client, request.data)
         joined = await create_networks(session, client, await drop_disallowed_settings(session, client, admitted))
@@ -111,8 +112,7 @@ class _StackDeploy:
         self._rotated = [
             " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
         ]
-        pinned = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
-        services = await apply_compose_defaults(client, resolver, pinned, existing)
+        services = [with_payloads(one, payloads) for one in joined]
         if not request.detach and not request.whole:
             services = with_named_hosts(services, {one.name for one in existing if one.has_safe_defaults})
         self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)

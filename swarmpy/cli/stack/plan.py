@@ -11,7 +11,7 @@ from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
 from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
-from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, resolve_images
+from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings
 from swarmpy.cli.stack.state import fetch_stack_state
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
@@ -39,14 +39,13 @@ def show_plan(session: Session, request: DeployRequest, *, show_values: bool) ->
         name, desired, data, prune = checked.name, checked.desired, checked.data, checked.prune
         with_images = await checked.images.provide(client, desired)
         existing, tasks = await fetch_stack_state(client, name)
-        admitted = await admit_stack(session, client, name, with_images, data, existing, resolver, prune=prune)
+        completed = await apply_compose_defaults(client, resolver, with_images, existing)
+        admitted = await admit_stack(session, client, name, completed, data, existing, resolver, prune=prune)
         networks = await client.networks.list()
         ids = {network.name: network.id for network in networks}
         allowed = await drop_disallowed_settings(session, client, admitted)
         payloads = await apply_data(session, client, data, await list_data(client, data), (), planned)
-        linked = (with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services)
-        pinned = await resolve_images(resolver, linked, existing)
-        services = await apply_compose_defaults(client, resolver, pinned, existing)
+        services = [with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services]
         removed = []
         if prune:
             removed = [
