@@ -9,7 +9,7 @@ from functools import cached_property
 from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
-from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, is_rollback
+from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, prefers_start_first
 from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, has_affinity
 from swarmpy.model.endpoints import TargetPort, Transport
 from swarmpy.model.mounts import writable_mounts
@@ -288,15 +288,9 @@ class ServiceContext:
         """Whether a task may overlap with its replacement. Job tasks must not, since their work should be done once."""
         return not self.service.spec.mode.kind.is_job
 
-    @cached_property
-    def prefers_start_first(self) -> bool:
-        """Whether the order is start-first only by default. It then gives way to stop-first where it cannot work."""
-        configured = self.service.spec.rollback if is_rollback(self.service) else self.service.spec.update
-        return active_policy(self.service).order is not configured.order
-
     def is_stop_first(self, task: Task) -> bool:
         """Return whether an outdated task must stop before its replacement starts."""
-        if not self.prefers_start_first:
+        if not prefers_start_first(self.service):
             return active_policy(self.service).order is UpdateOrder.STOP_FIRST
         # A process that ignores `PORT` listens on its target port, which its successor on that node would need too.
         is_process = self.service.spec.task.runtime is Runtime.PROCESS and not task.networks

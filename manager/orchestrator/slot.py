@@ -37,6 +37,7 @@ from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPrepa
 from swarmpy.manager.orchestrator.restart import exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
+from swarmpy.manager.policy.update_policy import has_fallen_back, prefers_start_first
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
 from swarmpy.model.retries import is_retried
@@ -141,7 +142,7 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
 
 def _lacks_capacity_for_both(context: ServiceContext, wanted_tasks: Sequence[Task]) -> bool:
     """Return whether a handover that is start-first by default has to start again as stop-first."""
-    if len(wanted_tasks) < 2 or not context.prefers_start_first:
+    if len(wanted_tasks) < 2 or not prefers_start_first(context.service):
         return False
     *older, head = wanted_tasks
     is_pending = not head.node_id and head.desired_state is TaskState.RUNNING
@@ -237,11 +238,8 @@ def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task 
     """
     if any(map(context.is_exclusive, older)):
         return True
-    is_held = head is not None and head.desired_state is TaskState.READY and not head.hold_until
-    has_fallen_back = is_held and context.prefers_start_first
-    return any(
-        _is_replaced_in_place(context, task) and (has_fallen_back or context.is_stop_first(task)) for task in older
-    )
+    is_fallback = head is not None and has_fallen_back(context.service, head)
+    return any(_is_replaced_in_place(context, task) and (is_fallback or context.is_stop_first(task)) for task in older)
 
 
 def _is_blocked_by(head: Task, task: Task) -> bool:
