@@ -41,6 +41,7 @@ class Reason(enum.StrEnum):
     OUT_OF_MEMORY = "out_of_memory"
     UNHEALTHY = "unhealthy"
     LISTENS_ELSEWHERE = "listens_elsewhere"
+    SMOKE_TEST_FAILED = "smoke_test_failed"
 
     # Why a task has no node yet
     NO_NODE = "no_node"

@@ -28,7 +28,7 @@ class SlotUpdatePhase(enum.Enum):
     but counts toward neither parallelism nor failures.
     SWITCHING: the new task is not ready yet, or is being monitored while the old one still serves.
     DONE: switched and ready.
-    FAILED: a new task exited before it had served for the monitor period.
+    FAILED: a new task exited before it had served for the monitor period, or is broken and the last old task is lost.
     """
 
     STEADY = 0
@@ -97,6 +97,9 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, proves_at=proves_at)
     if not wanted_tasks:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.status_at)
+    if before and _was_lost_while_serving(context, before[-1]) and context.proof.prolongs_outage(head):
+        note = f"{head.readiness_problem}; the node of the last old task is down"
+        return SlotUpdateStatus(SlotUpdatePhase.FAILED, head.id, head.status_at, note)
     since = context.created_at(head) if had_node else max(context.created_at(head), min(head.status_at, context.now))
     if head.state >= TaskState.READY:
         since = max(since, min(head.status_at, context.now))
@@ -113,6 +116,10 @@ def prepare_grace_s(service: Service, task: Task) -> float:
     """Return the extra time that a new task gets for its preparation. A deadline set by the user allows none."""
     is_preparing = task.state is TaskState.PREPARING and not task.not_ready_reason
     return PREPARE_GRACE_S if is_preparing and not service.spec.release.deadline_s else 0.0
+
+
+def _was_lost_while_serving(context: ServiceContext, task: Task) -> bool:
+    return task.state is TaskState.RUNNING and context.disposition(task) is NodeEffectOnTask.LOST
 
 
 def _released_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:

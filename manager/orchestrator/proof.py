@@ -27,6 +27,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import UpdateConfig
 from swarmpy.model.states import FailureAction, TaskState
 from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
 
 DEFAULT_UPTIME_S: Final = 10.0
 """How long a new version must also have run, unless the service sets its own monitor period.
@@ -110,6 +111,14 @@ class VersionProof:
             return 0.0
         # A task that becomes ready from now on needs at least the monitor period.
         return min(self.proven_at, self._now + max(policy.monitor_s, 1.0))
+
+    def prolongs_outage(self, task: Task) -> bool:
+        """Return whether a new task looks broken, and not just slow, while a rollback could end an outage."""
+        is_on_wrong_port = task.status_reason == Reason.LISTENS_ELSEWHERE and bool(self.lost_ports(task))
+        if not self._is_needed or not (is_on_wrong_port or task.status_reason == Reason.SMOKE_TEST_FAILED):
+            return False
+        rolls_back = active_policy(self._service).failure_action is FailureAction.ROLLBACK
+        return rolls_back and not self._last_old_task_id and self.proven_at == math.inf
 
     def has_old_version_failed(self) -> bool:
         """Return whether the service has had older tasks and none of them worked, as after a failed first deploy."""

@@ -47,6 +47,7 @@ class TaskBehavior(enum.Enum):
     NEEDS_PORT = "needs port"
     NEVER_READY = "never ready"
     NOT_LISTENING = "not listening"
+    FAILS_SMOKE_TEST = "fails smoke test"
     HANG_ON_STOP = "hang on stop"
 
 
@@ -190,6 +191,11 @@ class FakeWorkers:
             case TaskBehavior.COMPLETE:
                 return self.terminate(task, TaskState.COMPLETE)
             case TaskBehavior.NEVER_READY:
+                return task
+            case TaskBehavior.FAILS_SMOKE_TEST if not task.status_reason:
+                reason = Reason.SMOKE_TEST_FAILED.value
+                return msgspec.structs.replace(task, not_ready_reason="GET /: status 500", status_reason=reason)
+            case TaskBehavior.FAILS_SMOKE_TEST:
                 return task
         if task.ready:
             return task

@@ -168,7 +168,7 @@ class HealthMonitor:
             return
         probe = partial(self._probe_with_retry, executor, tracked)
         async for failure in smoke_test.smoke_test_failures(test, port, probe):
-            self._on_readiness_verdict(tracked, HealthCheckStatus.STARTING, failure)
+            self._on_readiness_verdict(tracked, HealthCheckStatus.STARTING, failure, Reason.SMOKE_TEST_FAILED)
             await self._clock.sleep(smoke_test.RETRY_DELAY_S)
 
     def _start_port_check_if_due(self, tracked: TrackedTask) -> None:
@@ -249,9 +249,11 @@ class HealthMonitor:
             tracked.not_ready_reason, tracked.reason = f"not healthy yet: {output}", Reason.NONE
         self._publish(tracked)
 
-    def _on_readiness_verdict(self, tracked: TrackedTask, verdict: HealthCheckStatus, output: str) -> None:
+    def _on_readiness_verdict(
+        self, tracked: TrackedTask, verdict: HealthCheckStatus, output: str, reason: Reason = Reason.NONE
+    ) -> None:
         tracked.ready = verdict is HealthCheckStatus.HEALTHY and not tracked.unhealthy
-        tracked.not_ready_reason, tracked.reason = "" if tracked.ready else output, Reason.NONE
+        tracked.not_ready_reason, tracked.reason = "" if tracked.ready else output, reason
         self._publish(tracked)
 
     def _publish(self, tracked: TrackedTask) -> None:

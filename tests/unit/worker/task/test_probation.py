@@ -86,7 +86,7 @@ async def test_a_failed_smoke_test_is_not_passed_by_a_later_failure_of_the_old_t
         await harness.clock.advance(10.0)
         responses["192.0.2.1"] = later
         await harness.clock.advance(10.0)
-        assert not harness.status().ready
+        assert (harness.status().ready, harness.status().reason) == (False, Reason.SMOKE_TEST_FAILED)
 
 
 async def test_a_closed_port_is_explained_by_the_other_listeners():
