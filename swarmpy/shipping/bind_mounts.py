@@ -5,7 +5,8 @@ A mount is uploaded only if it cannot work as a bind mount. For a path of the pr
     the deployed service       the nodes that can run the service    result
     has run with this bind     are not asked                         bind mount
     has this upload            are not asked                         upload
-    neither                    all or some have the path             bind mount
+    neither                    all have the path                     bind mount
+    neither                    some have it                          bind mount, unless `may_upload` applies
     neither                    none has it                           upload
     neither                    one fails to respond                  error
 
@@ -136,9 +137,14 @@ class Deployed(NamedTuple):
 
 
 class MountDecision(NamedTuple):
-    """What becomes of a bind mount. By default it stays one."""
+    """What becomes of a bind mount. By default it stays one.
+
+    `may_upload` marks a read-only mount that only some nodes have. Updates would fail on the others, so an upload is
+    better, if the files can be sent and no other mount changes them.
+    """
 
     upload: bool = False
+    may_upload: bool = False
     warning: str = ""
     error: str = ""
 
@@ -188,7 +194,8 @@ def _choose(
         return _replace_mount(bind, deployed)
     census = NodeCensus.take(bind.source, eligible, locations)
     if census.having and not (census.lacking and _is_global(bind.service.spec)):
-        return MountDecision(warning=_partly_missing_warning(bind, census))
+        may_upload = bind.mount.read_only and bool(census.lacking) and not census.unknown
+        return MountDecision(may_upload=may_upload, warning=_partly_missing_warning(bind, census))
     if census.failed:
         fix = "deploy again when it responds, or when `swarmpy node ls` shows it as down"
         return MountDecision(error=f"cannot tell whether {bind.source} is on {census.failed[0]}: {fix}")

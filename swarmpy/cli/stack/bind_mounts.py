@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.archives import with_stored_payloads
 from swarmpy.client import TaskFilter
+from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.shipping.bind_mounts import (
     BindMount,
@@ -20,7 +21,7 @@ from swarmpy.shipping.bind_mounts import (
     decide_host_path,
     decide_project_path,
 )
-from swarmpy.shipping.project_files import Project
+from swarmpy.shipping.project_files import MountSource, Project
 from swarmpy.shipping.uploads import UploadBuilder, upload_warnings, with_uploads
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.files.load import working_directory
@@ -97,18 +98,34 @@ class _MountPlanner:
         if not (undecided := [bind for bind, decision in settled if decision is None]):
             return decisions
         client = self._client
-        if (await client.cluster.get()).cluster.feature_level < features.PROJECT_FILES:
+        cluster = (await client.cluster.get()).cluster
+        if cluster.feature_level < features.PROJECT_FILES:
             return decisions + [(bind, self._on_older_swarm(bind)) for bind in undecided]
         nodes = await client.nodes.list()
         locations = await client.host_paths.locate(self._request.name, {bind.source for bind in undecided})
         for bind in undecided:
             if self._is_in_project(bind):
                 decision = decide_project_path(bind, self._deployed[bind.service.spec.name], nodes, locations)
+                if decision.may_upload and cluster.spec.has_safe_defaults and await self._can_send(bind):
+                    decision = MountDecision(upload=True)
             else:
                 may_appear = self._request.detach or any(_may_create(other, bind) for other in binds)
                 decision = decide_host_path(bind, nodes, locations, may_appear=may_appear)
             decisions.append((bind, decision))
         return decisions
+
+    async def _can_send(self, bind: BindMount) -> bool:
+        """Return whether a read-only source is within the limits, and no service of the stack writes to it."""
+        source = PurePosixPath(bind.source)
+        for service in self._request.whole or self._request.desired.services:
+            written = (PurePosixPath(other.source) for other in bind_mounts(service) if not other.mount.read_only)
+            if any(source.is_relative_to(path) or path.is_relative_to(source) for path in written):
+                return False
+        try:
+            await asyncio.to_thread(self._project.read, MountSource(Path(source), True, bind.hidden))
+        except SwarmError:
+            return False  # it stays a bind mount, with a warning
+        return True
 
     def _settle(self, bind: BindMount) -> MountDecision | None:
         deployed = self._deployed[bind.service.spec.name]

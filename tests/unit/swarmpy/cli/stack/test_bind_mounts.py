@@ -30,7 +30,7 @@ from swarmpy.model.required_capabilities import needed_capabilities
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import Availability, NodeState, TaskState
+from swarmpy.model.states import Availability, Defaults, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.shipping import uploads
@@ -224,6 +224,24 @@ async def test_a_bind_mount_that_can_work_stays_one(shop, having, extra, is_bind
     out = await shop.run(f"{DEPLOY} --strict")
     assert warning in out and ("volumes[0]" in out) == bool(warning)
     assert (shop.binds(), bool(shop.files())) == ((["ROOT/site.conf"], False) if is_bind else ([], True))
+
+
+@pytest.mark.parametrize(
+    ("defaults", "source", "others", "is_sent"),
+    [
+        (Defaults.SAFE, "src", "", True),
+        (Defaults.DOCKER, "src", "", False),
+        (Defaults.SAFE, "src", "  certbot: {image: certbot, volumes: ['./src:/out']}", False),
+        (Defaults.SAFE, "only-on-the-node", "", False),
+    ],
+)
+async def test_read_only_files_that_only_one_node_has_are_sent(shop, defaults, source, others, is_sent):
+    cluster = get_cluster(shop.api.store.view())
+    await put(shop.api.store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=defaults)))
+    shop.api.node_paths["a"] = {f"{shop.root}/{source}"}
+    shop.write(f"./{source}:/a:ro", others=others)
+    out = await shop.run()
+    assert (bool(shop.files()), bool(shop.binds()), "is not on b" in out) == (is_sent, not is_sent, not is_sent)
 
 
 async def test_a_global_service_is_refused_while_a_node_could_not_mount_its_files(shop):
