@@ -150,7 +150,7 @@ class Project:
         return tracked or None
 
     def _check_links_to(self, path: Path) -> None:
-        """Refuse a source that a symbolic link takes out of the project. `../shared` is the user's own choice."""
+        """Refuse a source that a symbolic link takes out of the project. `../common` is the user's own choice."""
         base = Path(os.path.commonpath((path, self.directory)))
         resolved = Path(os.path.realpath(path))
         if resolved != base.resolve() / path.relative_to(base) and not self._contains_resolved(resolved):

@@ -70,14 +70,14 @@ def test_a_mode_says_only_whether_a_file_is_executable_or_private(root, mode, se
 
 
 def test_links_within_the_project_stay_links(root):
-    write_files(root, {"site/page": "text", "shared/logo": ""})
-    links = {"relative": "page", "absolute": root / "site/page", "sibling": "../shared/logo", "loop": "loop"}
+    write_files(root, {"site/page": "text", "common/logo": ""})
+    links = {"relative": "page", "absolute": root / "site/page", "sibling": "../common/logo", "loop": "loop"}
     for name, target in links.items():
         (root / "site" / name).symlink_to(target)
     (root / "current").symlink_to("site")
     files = read(root, "current", read_only=True)
     assert contents(files) == {"page": b"text", "relative": b"page", "absolute": b"page"} | {
-        "sibling": b"../shared/logo",
+        "sibling": b"../common/logo",
         "loop": b"loop",
     }
     assert files.remarks == ["has the link sibling, which points outside the mount: mount its target too"]

@@ -113,12 +113,12 @@ async def shop(tmp_path, monkeypatch):
 
 
 async def test_every_way_to_name_a_file_of_the_project_is_sent(shop):
-    write_files(shop.root.parent, {"shared/conf": "shared", "shop/lib/own": "own"})
-    base = "services: {base: {volumes: ['./own:/extended', '../../shared/conf:/outside']}}"
-    write_files(shop.root, {"lib/base.yaml": base, "more.yaml": "services: {web: {volumes: ['../shared:/more:ro']}}"})
+    write_files(shop.root.parent, {"common/conf": "shared", "shop/lib/own": "own"})
+    base = "services: {base: {volumes: ['./own:/extended', '../../common/conf:/outside']}}"
+    write_files(shop.root, {"lib/base.yaml": base, "more.yaml": "services: {web: {volumes: ['../common:/more:ro']}}"})
     shop.write(
-        *("./site.conf:/short", "${PWD}/site.conf:/pwd", "~/shop/site.conf:/home", "../shared/conf:/parent:ro,z"),
-        "{type: bind, source: ../shared, target: /long/, read_only: true}",
+        *("./site.conf:/short", "${PWD}/site.conf:/pwd", "~/shop/site.conf:/home", "../common/conf:/parent:ro,z"),
+        "{type: bind, source: ../common, target: /long/, read_only: true}",
         extra="extends: {file: lib/base.yaml, service: base}",
     )
     await shop.run(f"{DEPLOY} -c more.yaml")
