@@ -20,9 +20,10 @@ from swarmpy.manager.backups.images import images_in_use
 from swarmpy.manager.backups.owners import OwnerChecks
 from swarmpy.manager.backups.reconnect import reconnecting
 from swarmpy.manager.backups.targets import unseal_access
+from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.policy.quotes import masked_message
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching
@@ -31,6 +32,7 @@ from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.security.recovery_key import repository_access
 
 MAX_ERROR_LENGTH: Final = 1000
+_MIN_CHECK_INTERVAL_S: Final = 0.1
 _log: Final = structlog.get_logger()
 
 
@@ -47,6 +49,7 @@ class BackupRunner:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
+            group.create_task(keep_watching("backups", self._store, self._give_way, NODES, TASKS))
             follow = partial(self._follow, group)
             await keep_watching("backups", self._store, follow, BACKUP_TARGETS, BACKUPS, VOLUME_TRANSFERS)
 
@@ -59,14 +62,31 @@ class BackupRunner:
             view = self._store.view()
             covered = coverage(view)
             for task, job in self._running.items():
-                if task not in self._stopping and plan.is_obsolete(view, job, covered, self._clock.now()):
-                    self._stopping.add(task)
-                    task.cancel()
+                if plan.is_obsolete(view, job, covered, self._clock.now()):
+                    self._stop(task)
             for job in plan.jobs_to_start(view, covered, list(self._running.values()), self._clock.now()):
                 task = group.create_task(self._run_job(job))
                 self._running[task] = job
                 task.add_done_callback(self._forget)
             await race(watch.wait(), self._wait_for_job_end(), self._clock.sleep(WALL_POLL_INTERVAL_S))
+
+    async def _give_way(self, watch: Watch) -> None:
+        """Stop a job as soon as its node is restarted or another member is missing. A poll would be too late."""
+        while True:
+            watch.drain()
+            if self._running:
+                view, now = self._store.view(), self._clock.now()
+                operations = Operations(view)
+                for task, job in self._running.items():
+                    if plan.must_wait(view, operations, job, now):
+                        self._stop(task)
+            await self._clock.sleep(_MIN_CHECK_INTERVAL_S)
+            await watch.wait()
+
+    def _stop(self, task: asyncio.Task[None]) -> None:
+        if task not in self._stopping:
+            self._stopping.add(task)
+            task.cancel()
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         del self._running[task]
@@ -103,23 +123,26 @@ class BackupRunner:
         return status
 
     async def _run_job(self, job: plan.Job) -> None:
-        started_s, error, saved = self._clock.monotonic(), "", {}
+        started_s, error, is_transient, saved = self._clock.monotonic(), "", False, {}
         statuses = await self._store.update(partial(self._record_start, job))
         part = _trial_part(self._store.view(), statuses)
         try:
             saved = await reconnecting(partial(self._perform, job, statuses, part), self._clock)
         except SwarmError as failure:
             error = masked_message(self._store.view(), job.task_id, failure)[:MAX_ERROR_LENGTH]
+            is_transient = failure.retryable
         duration_s = self._clock.monotonic() - started_s
         _log.info("backup_job_ended", work=job.work.value, ids=job.ids, seconds=round(duration_s, 1), reason=error)
 
         def record_end(tx: Transaction) -> None:
+            if error and plan.must_wait(tx, Operations(tx), job, self._clock.now()):
+                return  # another operation has interrupted it, so it stays due
             for before in statuses:
                 status, now = tx.get(BACKUPS, before.id), self._clock.now()
                 if status is None or not status.work(job.work).running_since:
                     continue  # its settings were changed meanwhile
                 served = max(before.work(job.work).requested, status.work(job.work).canceled)  # too late to cancel
-                status = plan.ended(status, job.work, served, error, now)
+                status = plan.ended(status, job.work, served, error, now, is_transient=is_transient)
                 if job.work is BackupWork.TRIAL:
                     status = replace(status, trial_part=part)
                 elif status.id in saved:

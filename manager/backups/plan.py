@@ -113,13 +113,21 @@ def with_work(status: BackupStatus, work: BackupWork, **fields: float | str) -> 
     return replace(status, **{work.value: replace(status.work(work), **fields)})
 
 
-def ended(status: BackupStatus, work: BackupWork, served: int, error: str, now: float) -> BackupStatus:
-    """Return a status after a run. A failed run is retried with backoff, but not later than the next regular one."""
+def ended(
+    status: BackupStatus, work: BackupWork, served: int, error: str, now: float, *, is_transient: bool = False
+) -> BackupStatus:
+    """Return a status after a run. A failed run is retried with backoff, but not later than the next regular one.
+
+    Args:
+        is_transient: the error, such as a lost node, says nothing about the data. A trial restore is then retried as
+            soon as a backup would be.
+    """
     failures = status.work(work).failures + 1 if error else 0
     is_backup = work is BackupWork.BACKUP
     next_at = next_run_after(Schedule(cron=status.schedule), now) if is_backup else now + TRIAL_INTERVAL_S
     if error:
-        next_at = now + exponential_s(failures - 1, base_s=FIRST_RETRY_S[work], cap_s=next_at - now)
+        base_s = FIRST_RETRY_S[BackupWork.BACKUP if is_transient else work]
+        next_at = now + exponential_s(failures - 1, base_s=base_s, cap_s=next_at - now)
     return with_work(
         status, work, served=served, next_at=next_at, running_since=0.0, ended_at=now, error=error, failures=failures
     )
@@ -169,7 +177,7 @@ def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered], now: 
         return True
     has_changed = any(settings(one) != settings(covered.get(one.id)) for one in job.covered)
     could_delete_source = job.may_delete and _is_restored(view, job.ids)  # it starts again without the retention
-    return has_changed or could_delete_source or _must_wait(view, Operations(view), job, now)
+    return has_changed or could_delete_source or must_wait(view, Operations(view), job, now)
 
 
 def _is_restored(view: StoreView, volumes: Collection[str]) -> bool:
@@ -178,7 +186,7 @@ def _is_restored(view: StoreView, volumes: Collection[str]) -> bool:
     return any(volume in volumes for volume in sources)
 
 
-def _must_wait(view: StoreView, operations: Operations, job: Job, now: float) -> bool:
+def must_wait(view: StoreView, operations: Operations, job: Job, now: float) -> bool:
     """Return whether a job has to give way to another operation, or would pause a member while another is missing."""
     statuses = filter(None, (view.get(BACKUPS, one) for one in job.ids))
     return any(operations.wait(holds.of_backup(view, status, job.work), now) for status in statuses)
@@ -246,7 +254,7 @@ def _due_jobs(view: StoreView, covered: Mapping[str, Covered], now: float) -> It
             is_scheduled = any(one.next_at <= now for one in works)
             is_scheduled = is_scheduled or _follows_volumes(view, job, now) or _follows_repair(view, job, now)
             is_due = any(one.is_requested for one in works) or (is_scheduled and not job.obstacle)
-            if is_due and not _must_wait(view, operations, job, now):
+            if is_due and not must_wait(view, operations, job, now):
                 yield dataclasses.replace(job, may_delete=not _is_restored(view, job.ids))
 
 

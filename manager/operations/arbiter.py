@@ -68,11 +68,13 @@ class Conflict:
         overlaps: whether two holds are in each other's way.
         up_to: the last stage at which the other hold counts.
         refuses: a new request is refused instead of being queued, whatever the ranks.
+        only_older: the other hold does not count if its operation began after this one was requested.
     """
 
     overlaps: Callable[[Hold, Hold], bool]
     up_to: Stage = Stage.QUEUED
     refuses: bool = False
+    only_older: bool = False
 
 
 def _anywhere(one: Hold, other: Hold) -> bool:
@@ -122,10 +124,11 @@ CONFLICTS: Final[Mapping[tuple[OperationKind, OperationKind], Conflict]] = {
         # A restart of a node's worker interrupts the data that it sends or receives.
         (_RESTARTS, _TRANSFERS, Conflict(_same_node)),
         (_TRANSFERS, _RESTARTS, Conflict(_same_node)),
-        (_RESTARTS, _BACKUP, Conflict(_same_node_or_members)),
         # A transfer is planned for the node that has the data now, so it cannot be queued behind another one.
         (_TRANSFERS, _TRANSFERS, Conflict(_same_volume, refuses=True)),
-        (_TRANSFERS, _BACKUP, Conflict(_same_volume_or_members)),
+        # Backups recur, so an operation that waited for each of them might never get its turn.
+        (_RESTARTS, _BACKUP, Conflict(_same_node_or_members, only_older=True)),
+        (_TRANSFERS, _BACKUP, Conflict(_same_volume_or_members, only_older=True)),
         # Backups continue while another operation only waits, which can take days.
         (_BACKUP + _TRIAL, _RESTARTS, Conflict(_same_node, up_to=Stage.COMMITTED)),
         (_BACKUP + _TRIAL, _MOVE, Conflict(_same_volume, up_to=Stage.COMMITTED)),
@@ -165,5 +168,7 @@ def _conflict(hold: Hold, other: Hold) -> Conflict | None:
     conflict = CONFLICTS.get((hold.kind, other.kind))
     is_same = (hold.kind, hold.operation.object_id) == (other.kind, other.operation.object_id)
     if conflict is None or is_same or other.stage > conflict.up_to:
+        return None
+    if conflict.only_older and other.operation.since > hold.operation.since:
         return None
     return conflict if conflict.overlaps(hold, other) else None

@@ -85,3 +85,11 @@ def test_the_answer_depends_neither_on_the_order_of_the_rows_nor_on_the_preselec
 def test_a_conflict_is_known_to_both_sides():
     one_sided = {(kind, other) for kind, other in CONFLICTS if (other, kind) not in CONFLICTS}
     assert {kind for kind, _ in one_sided} == {OperationKind.TRIAL}
+
+
+@given(operations())
+def test_no_operation_waits_for_a_younger_backup(found):
+    asking, holds = found
+    for hold in asking:
+        backups = (one for one in all_blockers(hold, holds) if one.kind is OperationKind.BACKUP)
+        assert all(one.operation.since <= hold.operation.since for one in backups)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.errors import precondition
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.manager.backups.plan import FIRST_RETRY_S
+from swarmpy.model.backup import BackupWork
 from swarmpy.reasons import Reason
 from tests.sim.production.model import ADMIN, DATABASE
 from tests.sim.test_backups import BY_HAND, DUMP, EVERY_MINUTE, scenario
@@ -63,3 +65,19 @@ async def test_a_restore_survives_a_restart_of_an_sftp_server(world, policy, cal
     await world.cluster.wait(20)
     world.target.refusals.clear()
     await world.assert_runs_on_the_backup(world.home)
+
+
+@pytest.mark.parametrize(
+    ("error", "is_retried_soon"),
+    [(SwarmError(Code.UNAVAILABLE, "node w1 is not responding"), True), (precondition("a pack is damaged"), False)],
+)
+@scenario
+async def test_a_trial_that_has_lost_its_node_is_retried_as_soon_as_a_backup(world, error, is_retried_soon):
+    await world.back_up()
+    await world.cluster.wait(5)
+    world.target.refusals["verify"] = error
+    await world.run(work="trial")
+    assert world.status().trial.error == error.message
+    world.target.refusals.clear()
+    await world.cluster.wait(FIRST_RETRY_S[BackupWork.BACKUP] + 30)
+    assert (not world.status().trial.error) is is_retried_soon

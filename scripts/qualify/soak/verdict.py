@@ -33,6 +33,7 @@ The supervisor starts a process again, the worker reconnects, a task is restarte
 """
 _LONGER_RETRIES_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_FAILED: FIRST_RETRY_S[BackupWork.BACKUP],
+    Condition.BACKUP_UNVERIFIED: FIRST_RETRY_S[BackupWork.BACKUP],
     Condition.CONTROL_LOOP_FAILED: control_loops.RECOVERY_S,
 }
 _LASTING: Final = frozenset({Condition.MESH_IN_USERSPACE})

@@ -82,6 +82,10 @@ def _pausing_any_member(original):
     return must_wait
 
 
+def _waiting_for_any_backup(conflicts):
+    return {kinds: dataclasses.replace(cell, only_older=False) for kinds, cell in conflicts.items()}
+
+
 def _ignoring_drains(original):
     def abort_reason(view, transfer):
         reason = original(view, transfer)
@@ -137,10 +141,16 @@ BUGS = {
         seed=16,
     ),
     "a backup takes away a quorum": Bug(
-        (Patch(backup_plan, "_must_wait", _pausing_any_member),),
+        (Patch(backup_plan, "must_wait", _pausing_any_member),),
         needed={"back_up"},
         symptom="rule 3: .* was paused",
         seed=2,
+    ),
+    "backups starve a conversion": Bug(
+        (Patch(arbiter, "CONFLICTS", _waiting_for_any_backup),),
+        needed={"interrupt_backups"},
+        symptom="rule 16: .* waits for a younger backup",
+        seed=0,
     ),
     "a move ignores the drain of its destination": Bug(
         (Patch(transfer_plan, "abort_reason", _ignoring_drains),),

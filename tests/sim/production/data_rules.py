@@ -6,7 +6,7 @@
 13. A backup has the newest data, and a restore brings back the backup that it names.
 14. A command is refused, and a transfer fails, only for a reason that the model knows.
 15. No node is restarted during an older transfer, and no data is moved to a node that is being drained.
-16. Every operation is listed while it runs, and ends (`ending.py`).
+16. Every operation is listed while it runs, waits for no younger backup, and ends (`ending.py`).
 """
 
 from __future__ import annotations

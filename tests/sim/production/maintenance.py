@@ -6,6 +6,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from swarmpy.manager.operations.waits import list_operations
 from swarmpy.manager.store.tables import UPGRADES
 from swarmpy.model.states import Availability, NodeState
 from swarmpy.model.upgrade import UPGRADE_ID, UpgradeAction, UpgradeArchive, UpgradeState
@@ -51,6 +52,23 @@ class Maintenance(Actor):
         node = self.rng.choice([move.node_id, move.node_id, move.old_node_id])
         starts = (partial(self._drain, node), partial(self._reboot, node), self.convert_to_mesh, self.upgrade)
         await self.rng.choice(starts)()
+
+    @operation(1)
+    async def interrupt_backups(self) -> None:
+        """Keep the members' backups running one after another, and start an operation that restarts a member."""
+        cluster, view = self.cluster, self.cluster.store.view
+        if QUORUM not in self.model.backed_up(cluster):
+            return
+        request = partial(self._call, ADMIN, "Backups/RunBackups", may_refuse=True, ref=QUORUM, work="backup")
+        await request()
+        await cluster.wait(0.5)
+        await self.rng.choice((partial(self._reboot, self.rng.choice(NODE_NAMES)), self.convert_to_mesh))()
+        for _ in range(6):
+            await request()
+            await cluster.wait(1)
+            listed = {one.id: one for one in list_operations(view(), cluster.clock.now())}
+            for one in (one for one in listed.values() if one.blocked_by.startswith("backup/")):
+                assert listed[one.blocked_by].since <= one.since, f"rule 16: {one.id} waits for a younger backup"
 
     @operation(1)
     async def convert_to_mesh(self) -> None:
