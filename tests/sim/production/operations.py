@@ -31,6 +31,11 @@ from tests.support.images import ImageBuilder
 from tests.support.swarm_images import documents_of
 
 
+def _would_publish_again(service: Service) -> bool:
+    """Return whether the previous spec has another port. An operator has no exception for one, and is refused."""
+    return not LiveSettings.of(service.previous_spec).published <= LiveSettings.of(service.spec).published
+
+
 class Operations(Actor):
     def __init__(self, cluster: SimulatedCluster, model: Model, rng: random.Random) -> None:
         super().__init__(cluster, model, rng)
@@ -142,6 +147,7 @@ class Operations(Actor):
     async def abort(self) -> None:
         before = self._service()
         may_refuse = not is_update_open(before) or is_rollback(before) or before.previous_spec is None
+        may_refuse = may_refuse or _would_publish_again(before)
         fields = {"ref": before.name, "action": ReleaseAction.ABORT}
         if await self._call(OPERATOR, "ControlUpdate", may_refuse=may_refuse, **fields):
             await self.cluster.wait(0)
@@ -157,8 +163,7 @@ class Operations(Actor):
         # It keeps the routes' restrictions, and the constraint that keeps a deployer's tasks off the managers.
         kept = previous and replace(previous.task, placement=before.spec.task.placement)
         may_refuse = previous is None or replace(previous, routes=before.spec.routes, task=kept) == before.spec
-        # An operator has no exception for a port, and so cannot publish one again.
-        may_refuse = may_refuse or not LiveSettings.of(previous).published <= LiveSettings.of(before.spec).published
+        may_refuse = may_refuse or _would_publish_again(before)
         response = await self._call(OPERATOR, "UpdateService", may_refuse=may_refuse, **fields)
         if response is not None:
             self._check_undo(before, response.warnings)
