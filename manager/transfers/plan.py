@@ -124,10 +124,10 @@ def commit(
 
 def start_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
     """Return the stopped replica that is not ready again; empty if none."""
-    return next((f"waits for {name} to be ready" for name in _unready(view, transfer, now_s)), "")
+    return next(_start_waits(view, transfer, now_s), "")
 
 
-def _unready(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Iterator[str]:
+def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Iterator[str]:
     for place_key in transfer.stopped:
         tasks = view.find(TASKS, "place", place_key)
         newest = max(tasks, key=lambda task: task.created_at, default=None)
@@ -141,7 +141,9 @@ def _unready(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Iterato
             and abs(now_s - task.ready_since) >= settle_s  # the node's clock may be ahead
             for task in tasks
         ):
-            yield f"{service.name}.{newest.place}"
+            has_failed = any(one.state is TaskState.FAILED and one.created_at > transfer.created_at for one in tasks)
+            hint = f"; it has failed: see `swarmpy service logs {service.name}`" if has_failed else ""
+            yield f"waits for {service.name}.{newest.place} to be ready{hint}"
 
 
 def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:

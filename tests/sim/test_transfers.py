@@ -208,7 +208,8 @@ async def test_the_source_is_kept_if_the_new_task_never_becomes_ready(world: Wor
     await world.move()
     await world.cluster.wait(START_TIMEOUT_S)
     transfer = await world.ended()
-    assert transfer.error == "after 10m0s, it still waits for shop_db.1 to be ready"
+    hint = "it has failed: see `swarmpy service logs shop_db`"
+    assert transfer.error == f"after 10m0s, it still waits for shop_db.1 to be ready; {hint}"
     assert transfer.replaced_name(DATA) in transfer.message
     assert world.copies() == sorted([(world.home, f"{DATA}.replaced"), (world.other, DATA)])
 
@@ -224,7 +225,7 @@ async def test_cancel_ends_a_wait_at_once(world: World, delay_s: float) -> None:
     world.cluster.workers[world.other].fails_new_tasks = True
     world.disks.faults["set aside"] = shift_the_wait
     await world.move()
-    await world.until(lambda: world.transfer.message == "waits for shop_db.1 to be ready")
+    await world.until(lambda: world.transfer.message.startswith("waits for shop_db.1 to be ready"))
     await world.cluster.clock.sleep(delay_s)
     await world.cancel_transfer()
     await world.cluster.wait(1)
