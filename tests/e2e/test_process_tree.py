@@ -34,6 +34,10 @@ import os, threading, time
 memory = b"x" * 200_000_000  # freed by the last thread, after the first has become a zombie
 for _ in range(20): threading.Thread(target=time.sleep, args=[772]).start()
 os.system("sleep 771")"""
+LIKE_SU = """
+import os, signal
+if not (child := os.fork()): os.execvp("sleep", ["sleep", "771"])
+while os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1]): os.kill(os.getpid(), signal.SIGSTOP)"""
 SHAPES = [
     "sleep 771 | cat | cat; touch next",
     "while true; do sleep 771; touch next; done",
@@ -47,6 +51,7 @@ SHAPES = [
     "bash -c 'set -m; sleep 771 | cat; touch next'",
     "bash -c 'set -m; trap : EXIT; sleep 771; touch next'",  # like an interactive shell, it exits in its handler
     "bash -c 'trap \"sleep 0\" EXIT; sleep 771; touch next'",
+    f"{PYTHON} '{LIKE_SU}'",
     f"({PYTHON} '{SLOW_TO_EXIT}'); touch next",
     f"{PYTHON} 'import os, threading; threading.Thread(target=os.system, args=[\"sleep 771\"]).start()'",
 ]

@@ -118,8 +118,12 @@ def _let_reap(pid: int, zombies: Collection[int]) -> bool:
     except (OSError, subprocess.SubprocessError) as error:
         _log.warning("process_limits_not_set", pid=pid, error=str(error))
         return False  # it must not run its next command, even if PID 1 inherits the zombies instead
-    _send(pid, signal.SIGCONT)
-    has_reaped = _wait_until(lambda: not any(map(proc.read_stat, zombies)))
+
+    def resume_and_check() -> bool:
+        _send(pid, signal.SIGCONT)  # each time, because `su` stops itself when it sees that its child was stopped
+        return not any(map(proc.read_stat, zombies))
+
+    has_reaped = _wait_until(resume_and_check)
     _stop([pid])
     return has_reaped
 
