@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import json
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -289,6 +289,9 @@ class _Tasks:
 
     async def resume(self, container_id: str) -> None:
         self._containerd.record_call("resume", container_id)
+
+    def unpaused(self, container_id: str) -> nullcontext[None]:
+        return nullcontext()
 
     async def resize(self, container_id: str, width: int, height: int, *, exec_id: str = "") -> None:
         self._containerd.record_call("resize", container_id)

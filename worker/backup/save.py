@@ -47,7 +47,7 @@ class VolumeSaver:
 
     Args:
         repositories: by the volume's name.
-        pause_lock: shared by the node's backups. Two may have a writer in common, which the first would resume early.
+        pause_lock: shared by the node's backups. Two that have writers in common could otherwise deadlock.
     """
 
     def __init__(

@@ -5,19 +5,31 @@ An empty `exec_id` means the main process.
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Final
+from weakref import WeakValueDictionary
 
 from google.protobuf.any_pb2 import Any
 
 from swarmpy.errors import Code, SwarmError, invalid, precondition
+from swarmpy.worker.concurrency.shared_lock import SharedLock
 from swarmpy.worker.containerd.api import metrics_v1_pb2, metrics_v2_pb2, task_pb2
 from swarmpy.worker.containerd.api import tasks_pb2 as pb
 from swarmpy.worker.containerd.api.tasks_pb2_grpc import TasksStub
 from swarmpy.worker.containerd.containers import encode_oci_object
 from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, mounts_to_proto, to_unix_time
-from swarmpy.worker.containerd.types import Mount, Process, ProcessExit, ProcessStatus, TaskMetrics
+from swarmpy.worker.containerd.types import (
+    ALIVE_STATUSES,
+    PAUSED_STATUSES,
+    Mount,
+    Process,
+    ProcessExit,
+    ProcessStatus,
+    TaskMetrics,
+)
 
 _STATUS: Final = {
     task_pb2.CREATED: ProcessStatus.CREATED,
@@ -26,7 +38,8 @@ _STATUS: Final = {
     task_pb2.PAUSED: ProcessStatus.PAUSED,
     task_pb2.PAUSING: ProcessStatus.PAUSING,
 }
-_ALIVE_STATUSES: Final = frozenset({ProcessStatus.RUNNING, ProcessStatus.PAUSED, ProcessStatus.PAUSING})
+_PAUSE_ATTEMPTS: Final = 5
+_PAUSED_POLL_S: Final = 0.25
 
 _NO_LIMIT: Final = 1 << 62
 """Limits of at least this mean unlimited: cgroup v1 reports the largest multiple of a page, v2 the largest integer."""
@@ -38,6 +51,7 @@ class Tasks:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._stub = TasksStub(transport.channel)
+        self._pause_locks: WeakValueDictionary[str, SharedLock] = WeakValueDictionary()
 
     async def create(
         self,
@@ -72,7 +86,9 @@ class Tasks:
         """Start a created task or exec process, and return its pid."""
         request = pb.StartRequest(container_id=container_id, exec_id=exec_id)
         operation = f"start {_describe_process(container_id, exec_id)}"
-        return (await self._transport.call(self._stub.Start, request, operation, SLOW_TIMEOUT_S)).pid
+        # If the process were frozen halfway, the shim would wait for it, and would not handle the resume either.
+        async with self._pause_lock(container_id).shared():
+            return (await self._transport.call(self._stub.Start, request, operation, SLOW_TIMEOUT_S)).pid
 
     async def kill(self, container_id: str, signal: int, *, exec_id: str = "", all_processes: bool = False) -> bool:
         """Send a signal. Return False if the process no longer exists."""
@@ -103,7 +119,7 @@ class Tasks:
             response = await self._transport.call(self._stub.Delete, request, operation, SLOW_TIMEOUT_S)
         except SwarmError as error:
             # The shim reports a still-running task only in the message text, so check the status.
-            if error.code is Code.INTERNAL and (await self.get(container_id)).status in _ALIVE_STATUSES:
+            if error.code is Code.INTERNAL and (await self.get(container_id)).status in ALIVE_STATUSES:
                 raise precondition(error.message) from error
             raise
         return ProcessExit(response.exit_status, to_unix_time(response.exited_at))
@@ -173,9 +189,30 @@ class Tasks:
         )
 
     async def pause(self, container_id: str) -> None:
-        """Freeze all processes of a task."""
+        """Freeze all processes of a task, once no process is starting in it and no `unpaused` block is running."""
         request = pb.PauseTaskRequest(container_id=container_id)
-        await self._transport.call(self._stub.Pause, request, f"pause container {container_id}")
+        async with self._pause_lock(container_id).exclusive():
+            for attempt in range(1, _PAUSE_ATTEMPTS + 1):
+                try:
+                    await self._transport.call(self._stub.Pause, request, f"pause container {container_id}")
+                    return
+                except SwarmError as error:
+                    # With cgroup v1, runc gives up on a busy container after a moment, and thaws it again.
+                    if "unable to freeze" not in error.message or attempt == _PAUSE_ATTEMPTS:
+                        raise
+
+    @asynccontextmanager
+    async def unpaused(self, container_id: str) -> AsyncIterator[None]:
+        """Wait until a task is not paused, and delay any pause until the block ends."""
+        while True:
+            async with self._pause_lock(container_id).shared():
+                if (await self.get(container_id)).status not in PAUSED_STATUSES:
+                    yield
+                    return
+            await asyncio.sleep(_PAUSED_POLL_S)
+
+    def _pause_lock(self, container_id: str) -> SharedLock:
+        return self._pause_locks.setdefault(container_id, SharedLock())
 
     async def resume(self, container_id: str) -> None:
         """Resume a paused task."""

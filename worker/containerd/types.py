@@ -115,6 +115,11 @@ class ProcessStatus(enum.StrEnum):
     PAUSING = "pausing"
 
 
+PAUSED_STATUSES: Final = frozenset({ProcessStatus.PAUSED, ProcessStatus.PAUSING})
+"""An exec process has the status of a paused container, whatever its own is."""
+ALIVE_STATUSES: Final = PAUSED_STATUSES | {ProcessStatus.RUNNING}
+
+
 @dataclass(frozen=True, slots=True)
 class Process:
     """A process in a container. `exec_id` is empty for the main process; `exited` is set once it has stopped."""

@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -65,6 +66,11 @@ class ContainerApi:
         self.runner = runner
         self.list_cache = ContainerListCache()
         self.pauses_recovered = asyncio.Event()  # set once freezes left by a crashed worker's `commit` are undone
+        self._pause_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    def pause_lock(self, container_id: str) -> asyncio.Lock:
+        """Return the lock that a backup or a commit holds while it has a container paused."""
+        return self._pause_locks.setdefault(container_id, asyncio.Lock())
 
     # Queries.
 
@@ -321,6 +327,10 @@ class ContainerApi:
         return self._standalone_view(self.manager.records.get(record.id, record))
 
     async def pause(self, ref: str) -> Container:
+        async with self.pause_lock(self.get_standalone(ref, "pause").id):
+            return await self._pause(ref)
+
+    async def _pause(self, ref: str) -> Container:
         record = self.get_standalone(ref, "pause")
         if not record.is_running:
             raise precondition(f"container {ref} is not running")

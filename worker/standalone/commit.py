@@ -50,16 +50,16 @@ async def commit(
 async def paused(api: ContainerApi, container_id: str) -> AsyncIterator[None]:
     """Pause a container for the duration of the block, if it is running and not already paused."""
     await api.pauses_recovered.wait()
-    state = api.get(container_id).state
-    if not state.pid or state.status is ContainerStatus.PAUSED:
-        yield
-        return
-    tasks = api.containers.client.tasks
-    with api.runner.frozen(container_id):
-        try:
-            await tasks.pause(container_id)
+    async with api.pause_lock(container_id):
+        state = api.get(container_id).state
+        if not state.pid or state.status is ContainerStatus.PAUSED:
             yield
-        finally:
-            # Shield and retry: the caller may be cancelled or containerd briefly down, and nothing else would resume
-            # it.
-            await asyncio.shield(call_with_retry(lambda: tasks.resume(container_id)))
+            return
+        tasks = api.containers.client.tasks
+        with api.runner.frozen(container_id):
+            try:
+                await tasks.pause(container_id)
+                yield
+            finally:
+                # Nothing else would resume it, so this must outlast a cancellation and a restart of containerd.
+                await asyncio.shield(call_with_retry(lambda: tasks.resume(container_id)))

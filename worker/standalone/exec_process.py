@@ -162,11 +162,15 @@ class ExecProcess:
 
     async def _signal_tree(self, number: int) -> bool:
         """Signal the command's processes, and return whether all got it. containerd can signal only the first."""
-        main = await call_with_retry(lambda: self._tasks.get(self._id))
-        if main is not None and is_exec_process(self.pid, main.pid):
-            return await signal_tree(self.pid, number, HANG_UP_GRACE_S)
-        await call_with_retry(lambda: self._tasks.kill(self._id, number, exec_id=self.id))
-        return True
+
+        async def send() -> bool:
+            async with self._tasks.unpaused(self._id):  # frozen processes can neither exit nor reap
+                if is_exec_process(self.pid, (await self._tasks.get(self._id)).pid):
+                    return await signal_tree(self.pid, number, HANG_UP_GRACE_S)
+            await self._tasks.kill(self._id, number, exec_id=self.id)
+            return True
+
+        return await call_with_retry(send) is not False  # None: the container is gone
 
     @property
     def fifo_directory(self) -> str:
@@ -246,8 +250,9 @@ async def execute(
         return None
 
     try:
-        # Not interruptible: a command that has started must be waited for, even if its client has just left.
-        failure = await run_to_completion(start())
+        async with api.pause_lock(container.id):
+            # Not interruptible: a command that has started must be waited for, even if its client has just left.
+            failure = await run_to_completion(start())
         if failure is not None or command.output is None or command.output.tap is None:
             return failure or AttachSessionResult()
         await on_started(params.tty, command.pid, command.fifo_directory if params.lend_pipes else "")

@@ -17,7 +17,7 @@ import structlog
 from swarmpy.errors import SwarmError
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import proc
-from swarmpy.worker.containerd.types import ProcessStatus
+from swarmpy.worker.containerd.types import PAUSED_STATUSES
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.standalone.exec_process import EXEC_ID_PREFIX, ExecProcess, call_with_retry
 from swarmpy.worker.standalone.record import ContainerRecord
@@ -25,8 +25,6 @@ from swarmpy.worker.standalone.record import ContainerRecord
 _log = structlog.get_logger()
 
 _MARKER_PATH: Final = Path("worker", "life")
-
-_PAUSED_STATUSES: Final = (ProcessStatus.PAUSED, ProcessStatus.PAUSING)
 
 
 def has_node_restarted(state_dir: Path, boot_id: str) -> bool:
@@ -80,7 +78,7 @@ async def _reconcile_pauses(api: ContainerApi, before: Mapping[str, ContainerRec
     for process in await call_with_retry(tasks.list) or ():
         record = api.manager.records.get(process.container_id)
         is_paused = record is not None and record.paused
-        is_frozen = process.status in _PAUSED_STATUSES
+        is_frozen = process.status in PAUSED_STATUSES
         if is_frozen and not is_paused:
             await call_with_retry(partial(tasks.resume, process.container_id))
         elif is_frozen:

@@ -156,12 +156,21 @@ class TaskRunner:
 
     @contextmanager
     def frozen(self, task_id: str) -> Iterator[None]:
-        """Suspend a task's health checks while the caller has it paused."""
+        """Suspend a task's health checks, and its stop with the grace period, while the caller has it paused."""
+        if (tracked := self._tasks.get(task_id)) is None:
+            yield
+            return
         self.freeze(task_id)
+        tracked.is_briefly_paused, paused_s = True, self._clock.monotonic()
         try:
             yield
         finally:
+            tracked.is_briefly_paused = False
+            if tracked.signalled_s is not None:
+                tracked.signalled_s += self._clock.monotonic() - max(paused_s, tracked.signalled_s)
             self.thaw(task_id)
+            if self._tasks.get(task_id) is tracked:
+                self._poke(tracked)
 
     def freeze(self, task_id: str) -> None:
         """Suspend a task's health checks until `thaw` is called."""

@@ -70,7 +70,8 @@ class TaskStepInputs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     `healthy` is true once the health check has passed, or if there is none. `drained` means that no connection can
     reach the task any more, and `drain_until_s` is the deadline for draining. `signalled_s` and `killed_s` are None
-    until the signal is sent. `retry_at_s` delays the next operation after a temporary error.
+    until the signal is sent. `retry_at_s` delays the next operation after a temporary error. `briefly_paused` means
+    that a backup or a commit has frozen the process, which therefore cannot shut down.
     """
 
     state: TaskState
@@ -87,6 +88,7 @@ class TaskStepInputs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     killed_s: float | None = None
     grace_s: float = 0.0
     retry_at_s: float = 0.0
+    briefly_paused: bool = False
 
 
 class TaskStep(msgspec.Struct, frozen=True, gc=False):
@@ -175,6 +177,8 @@ def stop_step(inputs: TaskStepInputs, now_s: float) -> TaskStep:
 
     SIGKILL is repeated because a process may join the group between the kill and its exit.
     """
+    if inputs.briefly_paused and inputs.killed_s is None:
+        return TaskStep(TaskOperationKind.WAIT)
     if inputs.signalled_s is None:
         waits = task_goal(inputs) is TaskGoal.STOP and not inputs.failing and not inputs.drained
         if waits and now_s < inputs.drain_until_s:

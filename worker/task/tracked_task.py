@@ -84,6 +84,7 @@ class TrackedTask:
     timer: Timer | None = None  # wakes it at the end of a WAIT step
     monitors: tuple[asyncio.Task[None], ...] = ()  # health and readiness monitors
     thawed: asyncio.Event | None = None  # set when its latest pause ends; None if never paused
+    is_briefly_paused: bool = False  # by a backup or a commit, and not by the user
 
     @property
     def id(self) -> str:
@@ -139,6 +140,7 @@ class TrackedTask:
             killed_s=self.killed_s,
             grace_s=container.stop_grace_period_s,
             retry_at_s=self.retry_at_s,
+            briefly_paused=self.is_briefly_paused,
         )
 
     @property

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
-from swarmpy.worker.containerd.types import ProcessStatus
+from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.protocols import TasksClient
 from swarmpy.worker.executor.container.start_errors import translate_start_error
@@ -190,10 +190,13 @@ class ExecProber:
         """Kill the command and return whether it was signalled. A command that was never started gets no signal."""
         try:
             process = await self._tasks.get(task_id, exec_id)
+            if process.status in ALIVE_STATUSES:
+                async with self._tasks.unpaused(task_id):  # frozen processes can neither exit nor reap
+                    process = await self._tasks.get(task_id, exec_id)
+                    if process.status is ProcessStatus.RUNNING and process.pid:
+                        await self._kill_tree(process.pid, (await self._tasks.get(task_id)).pid)
             if process.status is ProcessStatus.CREATED:
                 return False  # it may be starting, and a signal from the shim would leave its children to PID 1
-            if process.status is ProcessStatus.RUNNING and process.pid:
-                await self._kill_tree(process.pid, (await self._tasks.get(task_id)).pid)
             return await self._tasks.kill(task_id, signal.SIGKILL, exec_id=exec_id)
         except SwarmError as error:
             if error.code is Code.FAILED_PRECONDITION:

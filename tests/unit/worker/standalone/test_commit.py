@@ -12,7 +12,7 @@ from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
-from swarmpy.worker.standalone import lifecycle
+from swarmpy.worker.standalone import exec_process, lifecycle
 from swarmpy.worker.standalone.commit import paused
 from swarmpy.worker.standalone.recovery import recover_execs_and_pauses
 from swarmpy.worker.task.journal import TaskRecord
@@ -93,3 +93,30 @@ async def test_pause_is_persisted_before_it_is_applied(tmp_path: Path) -> None:
         with pytest.raises(SwarmError, match="does not answer"):
             await node.api.pause("one")
         assert not node.manager.get("c1").paused
+
+
+async def test_a_users_pause_waits_for_the_end_of_a_commit(tmp_path: Path) -> None:
+    async with container_api(tmp_path, record()) as node:
+        await started(node)
+        async with asyncio.TaskGroup() as group, paused(node.api, "c1"):
+            group.create_task(node.api.pause("one"))
+            await settle()
+        assert node.tasks.calls == ["pause c1", "resume c1", "pause c1"]
+
+
+async def test_an_exec_waits_for_the_end_of_a_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def empty_spec(*_arguments):
+        return {}
+
+    async def start(*_arguments):
+        raise SwarmError(Code.NOT_FOUND, f"started with {len(node.tasks.frozen)} containers paused")
+
+    monkeypatch.setattr(exec_process, "_build_process_spec", empty_spec)
+    monkeypatch.setattr(exec_process.ExecProcess, "start", start)
+    async with container_api(tmp_path, record()) as node:
+        await started(node)
+        params = exec_process.ExecParams("one", ("true",), detach=True)
+        async with asyncio.TaskGroup() as group, paused(node.api, "c1"):
+            command = group.create_task(exec_process.execute(node.api, params, None, None, None))
+            await settle()
+        assert command.result().error == "started with 0 containers paused"

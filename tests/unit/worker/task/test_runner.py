@@ -162,6 +162,23 @@ async def test_a_stop_signals_waits_and_kills(harness: RunnerHarness) -> None:
     assert (harness.status().state, harness.status().exit_code) == (TaskState.SHUTDOWN, -9)
 
 
+async def test_the_pause_of_a_backup_delays_a_stop_and_extends_its_grace_period(harness: RunnerHarness) -> None:
+    harness.executor.exits_on_signal = False
+    await harness.put(assignment(stop_grace_period_s=3.0))
+    with harness.runner.frozen("a"):
+        await harness.want(TaskState.SHUTDOWN)
+        await harness.clock.advance(10)
+        assert "signal-15 a" not in harness.executor.calls
+    await settle()
+    await harness.clock.advance(1)
+    with harness.runner.frozen("a"):
+        await harness.clock.advance(10)
+    await harness.clock.advance(1.9)
+    assert harness.executor.calls[-1] == "signal-15 a"
+    await harness.clock.advance(0.2)
+    assert harness.executor.calls[-1] == "signal-9 a"
+
+
 async def test_a_ready_task_with_ports_is_drained_first(harness: RunnerHarness) -> None:
     await harness.put(assignment(ports=(80,), drain_timeout_s=5.0), assignment("b", ports=(80,), drain_timeout_s=5.0))
     await harness.want(TaskState.SHUTDOWN, withdrawn_at=7)

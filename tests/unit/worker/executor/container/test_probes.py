@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 from collections.abc import Mapping
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, cast
 
@@ -39,7 +40,13 @@ class BusyTasks:
         self.known = True
 
     async def kill_tree(self, pid: int, _main_pid: int) -> None:
+        assert self.status is ProcessStatus.RUNNING
         self.killed_trees.append(pid)
+
+    @asynccontextmanager
+    async def unpaused(self, _task: str):
+        self.status = ProcessStatus.RUNNING
+        yield
 
     async def greet(self) -> None:
         """It is there."""
@@ -98,9 +105,10 @@ async def test_check_waits_until_the_previous_exec_is_deleted(tmp_path: Path, re
     assert len(tasks.began) == 1
 
 
-async def test_process_tree_of_a_check_is_killed(tmp_path: Path) -> None:
+@pytest.mark.parametrize("status", [ProcessStatus.RUNNING, ProcessStatus.PAUSED])
+async def test_process_tree_of_a_check_is_killed(tmp_path: Path, status: ProcessStatus) -> None:
     tasks = BusyTasks(0)
-    tasks.status = ProcessStatus.RUNNING
+    tasks.status = status
     await probed(tmp_path, tasks)
     assert tasks.killed_trees == [LEADER]
 
