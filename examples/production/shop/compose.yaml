@@ -83,7 +83,8 @@ services:
   redis:
     <<: *base
     user: redis
-    command: redis-server --dir /var/lib/redis --appendonly yes --protected-mode no
+    command: python3 /start_redis.py /var/lib/redis --protected-mode no
+    configs: [start_redis.py]
     volumes:
       - redis:/var/lib/redis
     depends_on: [db]
@@ -102,6 +103,8 @@ volumes:
 configs:
   start-postgres.sh:
     file: start-postgres.sh
+  start_redis.py:
+    file: start_redis.py
 
 secrets:
   db_first_login: {external: true, name: shop_db_first_login}

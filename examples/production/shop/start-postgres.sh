@@ -8,6 +8,7 @@ if [ ! -d "$PGDATA" ]; then
     rm -rf "$new"
     initdb --auth-local=peer --auth-host=scram-sha-256 --data-checksums "$new"
     echo "host shop all all scram-sha-256" >> "$new/pg_hba.conf"
+    sync "$new/pg_hba.conf"  # initdb has synced all other files, and a power cut must not undo this line
     pg_ctl start -D "$new" -o "-c listen_addresses= -k $PGHOST"
     login=$(cat /run/secrets/db_first_login)
     psql -v ON_ERROR_STOP=1 -v role="${login%%:*}" -v password="${login#*:}" <<'SQL'
