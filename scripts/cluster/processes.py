@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -86,9 +87,18 @@ def kill_all(find: Callable[[], list[int]]) -> None:
     def none_left() -> bool:
         pids = find()
         send_signal(pids, signal.SIGKILL)
+        for pid in pids:
+            _thaw(pid)
         return not pids
 
     blocking_until(none_left, what="everything is killed")
+
+
+def _thaw(pid: int) -> None:
+    """Resume the paused container of a process. With cgroup v1, even SIGKILL has no effect until then."""
+    for path in re.findall(rb"^\d+:freezer:(/swarmpy/.+)$", proc.read(pid, "cgroup"), re.MULTILINE):
+        with contextlib.suppress(OSError):  # the container is gone
+            Path(f"/sys/fs/cgroup/freezer{path.decode()}/freezer.state").write_text("THAWED")
 
 
 def read_command_line(pid: int) -> str:
