@@ -73,7 +73,7 @@ def killed(host: Host, work: Callable[[NetworkLinkManager], None], step: int) ->
 
 def _end_at(last: int) -> None:
     """Make every change of this process a step."""
-    run, check, note = RtnetlinkSocket.run, namespace.check_result, AddressLeaseStore._write
+    run, check, write = RtnetlinkSocket.run, namespace.check_result, AddressLeaseStore._write
     left = [last]
 
     def step() -> None:
@@ -90,14 +90,14 @@ def _end_at(last: int) -> None:
         step()
         check(result)
 
-    def note_after(directory: AddressLeaseStore, address: IPv4Address, target: str) -> None:
+    def write_after(directory: AddressLeaseStore, address: IPv4Address, target: str) -> None:
         step()
-        note(directory, address, target)
+        write(directory, address, target)
 
     for owner, name, after in (
         (RtnetlinkSocket, "run", run_one_by_one),
         (namespace, "check_result", check_after),
-        (AddressLeaseStore, "_note", note_after),
+        (AddressLeaseStore, "_write", write_after),
     ):
         setattr(owner, name, after)
 
