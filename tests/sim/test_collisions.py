@@ -12,7 +12,7 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.access.caller import acting_as
 from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.operations.waits import list_operations
-from swarmpy.manager.store.tables import CLUSTERS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.backup_policy import BackupMode
 from swarmpy.model.mesh import MeshPhase, MeshSpec
@@ -361,6 +361,35 @@ async def test_a_restart_waits_for_a_running_backup(world, kind):
     await world.finalize()
     await world.all_ended()
     assert world.target.calls.count(("save", DATA)) == len(world.target.points[DATA]) == 2
+
+
+@each_restart
+@scenario
+async def test_backups_that_never_cease_do_not_starve_a_restart(world, kind):
+    await world.back_up(EVERY_MINUTE, QUORUM)
+    world.target.duration_s = 70.0
+    await world.cluster.wait(90)
+    nodes = world.member_nodes()
+    await world.start(kind, *nodes)
+    await world.until(lambda: world.restarted() >= set(nodes))
+    assert not any(one.backup.error for one in world.cluster.store.view().all(BACKUPS))
+
+
+@scenario
+async def test_a_members_backup_ends_as_soon_as_another_member_fails(world):
+    def started_at(volume):
+        return world.status(volume).backup.running_since
+
+    await world.back_up(BY_HAND, QUORUM)
+    await world.all_ended()
+    world.target.duration_s = 120.0
+    await world.cluster.call_backups(ADMIN, "RunBackups", ref=QUORUM, work="backup")
+    await world.until(lambda: world.target.running)
+    other, _, saved = sorted(world.cluster.serving(QUORUM), key=lambda one: started_at(one.volumes[0]))
+    other.has_corrupt_data = world.cluster.workers[other.node].fails_new_tasks = True
+    await world.until(lambda: sum(task.is_endpoint for task in world.tasks_of(QUORUM)) < 3)
+    await world.cluster.wait(0.5)
+    assert not started_at(saved.volumes[0])
 
 
 @pytest.mark.parametrize("step", [None, RebootStep.DRAINING])

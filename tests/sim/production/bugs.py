@@ -114,13 +114,13 @@ BUGS = {
         (Patch(Turn, "_is_stranded", always(False)), Patch(reboot_plan, "affinity_of", _blaming_the_reboot)),
         needed={"drain_and_reboot"},
         symptom="rule 16: the canceled reboot",
-        seed=30,
+        seed=70,
     ),
     "a restore waits for the conversion that waits for it": Bug(
         (Patch(arbiter, "blocker", _never_a_repair),),
         needed={"convert_to_mesh", "corrupt_database"},
         symptom="rule 16: restore.* waits for the conversion",
-        seed=15,
+        seed=143,
     ),
     "a conversion fails a move": Bug(
         (_ignoring_transfers(OperationKind.CONVERSION), Patch(transfer_requests, "_node_problems", _refusing_turns)),
@@ -132,13 +132,13 @@ BUGS = {
         (_ignoring_transfers(OperationKind.REBOOT),),
         needed={"interrupt_move"},
         symptom="rule 15: .* was restarted",
-        seed=22,
+        seed=46,
     ),
     "an upgrade ignores transfers": Bug(
         (_ignoring_transfers(OperationKind.UPGRADE),),
         needed={"interrupt_move"},
         symptom="rule 15: .* was restarted",
-        seed=16,
+        seed=6,
     ),
     "a backup takes away a quorum": Bug(
         (Patch(backup_plan, "must_wait", _pausing_any_member),),
@@ -150,19 +150,19 @@ BUGS = {
         (Patch(arbiter, "CONFLICTS", _waiting_for_any_backup),),
         needed={"interrupt_backups"},
         symptom="rule 16: .* waits for a younger backup",
-        seed=0,
+        seed=28,
     ),
     "a move ignores the drain of its destination": Bug(
         (Patch(transfer_plan, "abort_reason", _ignoring_drains),),
         needed={"interrupt_move"},
         symptom="rule 15: .* which is drained",
-        seed=58,
+        seed=83,
     ),
     "a backup that hangs cannot be canceled": Bug(
         (Patch(backup_plan, "is_obsolete", always(False)),),
         needed={"hang_backups", "back_up"},
         symptom="rule 16: backup of .* has not ended",
-        seed=9,
+        seed=49,
     ),
     "a move does not check its copy": Bug(
         (Patch(MoveSource, "_copy_and_check", _ignoring_mismatches),),
@@ -174,6 +174,6 @@ BUGS = {
         (Patch(volume_claims, "with_reports", _voiding_missing_claims),),
         needed={"lose_disk"},
         symptom="rule 10: .* is empty",
-        seed=0,
+        seed=2,
     ),
 }

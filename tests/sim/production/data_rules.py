@@ -3,7 +3,7 @@
 10. A replica starts on its newest data, or waits. Only a command, or a setting such as `prefer`, gives that data up.
 11. A volume never has writers on two nodes, nor two of one stop-first replica.
 12. The managers never delete the last copy of the newest data.
-13. A backup has the newest data, and a restore brings back the backup that it names.
+13. A backup has the newest data unless that was given up, and a restore brings back the backup that it names.
 14. A command is refused, and a transfer fails, only for a reason that the model knows.
 15. No node is restarted during an older transfer, and no data is moved to a node that is being drained.
 16. Every operation is listed while it runs, waits for no younger backup, and ends (`ending.py`).
@@ -104,7 +104,8 @@ class DataObserver(TaskObserver):
         for volume, newest in self.lineage.newest.items():
             for point in (one for one in store.points[volume][-1:] if one.id not in self._checked_backups):
                 self._checked_backups.add(point.id)
-                if last_write(store.contents[point.id]) not in (newest.last_write, self._ticked_writes.get(volume)):
+                expected = (newest.last_write, self._ticked_writes.get(volume))
+                if last_write(store.contents[point.id]) not in expected and not newest.is_given_up:
                     self._report(f"rule 13: backup {point.id} lacks the newest data of {volume}")
 
     def _missing_members(self, process: Process) -> list[int]:
