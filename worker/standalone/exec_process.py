@@ -222,10 +222,7 @@ async def execute(
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if the container is not running; INVALID_ARGUMENT.
     """
     container = api.get_running(params.ref)
-    if container.state.status is ContainerStatus.PAUSED:
-        raise precondition(f"container {params.ref} is paused, unpause the container before exec")
-    if not params.command:
-        raise invalid("no command specified; give a program and its arguments")
+    _check_request(container, params)
     process = await _build_process_spec(api, container, params)
     prefix = HANG_UP_ID_PREFIX if params.hang_up else EXEC_ID_PREFIX
     command = ExecProcess(api, container.id, f"{prefix}{new_id(os.urandom)}")
@@ -270,6 +267,13 @@ async def execute(
             command.stdin.close()
             with suppress(SwarmError):
                 await command.close_stdin()
+
+
+def _check_request(container: Container, params: ExecParams) -> None:
+    if container.state.status is ContainerStatus.PAUSED:
+        raise precondition(f"container {params.ref} is paused, unpause the container before exec")
+    if not params.command:
+        raise invalid("no command specified; give a program and its arguments")
 
 
 async def _handle_pipe_handoff(
