@@ -41,7 +41,7 @@ def test_requests_may_fail_only_for_a_fault_or_a_stopped_database(names, clients
         ("of_a_newer_manager", 154, ()),
         (Condition.BACKUP_FAILED, 454, ()),
         (Condition.CONTROL_LOOP_FAILED, 514, ()),
-        (Condition.BACKUP_UNVERIFIED, 154, ("backup", "verify")),
+        (Condition.BACKUP_UNVERIFIED, 454, ("backup", "verify")),
         (Condition.REPEATED_CRASHES, 154, ("service", "update", "--force", "--detach", "db")),
     ],
 )
