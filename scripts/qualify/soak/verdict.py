@@ -5,6 +5,7 @@ Lost writes and empty starts are judged as in the trial. All time limits are sum
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -43,6 +44,8 @@ ALLOWED_GROWTH: Final = {"memory": 12 << 20, "descriptors": 8, "disk": 64 << 20,
 MIN_SAMPLES: Final = 12
 VOLUMES: Final = ("shop_db", "shop_redis", *(f"pg_{name}-{slot}" for name in ("etcd", "pg") for slot in (1, 2, 3)))
 _TRACEBACK: Final = re.compile(r"Traceback \(most recent call last\)")
+_GRPC_AT_EXIT: Final = re.compile(r'  File ".*", line \d+, in grpc\._cython\.cygrpc\._schedule_rpc_coro')
+"""The first frame of the traceback that gRPC itself prints for a call that is still open when its process exits."""
 _CLI_BUG: Final = re.compile(r"swarmpy failed \(.*this is a bug")
 
 
@@ -112,7 +115,8 @@ def shared_volumes(mounts: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
 
 def tracebacks(log: Iterable[str]) -> list[str]:
     """Return the lines of a node's log that have a traceback."""
-    return list(filter(_TRACEBACK.search, log))
+    pairs = itertools.pairwise((*log, ""))
+    return [line for line, following in pairs if _TRACEBACK.search(line) and not _GRPC_AT_EXIT.match(following)]
 
 
 def cli_bugs(transcript: Iterable[str]) -> list[str]:

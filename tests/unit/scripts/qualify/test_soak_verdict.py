@@ -76,6 +76,13 @@ def test_two_containers_with_one_volume_are_two_writers():
     assert verdict.shared_volumes(mounts) == {"db": ["a@node1", "b@node2"]}
 
 
+def test_only_grpcs_own_traceback_is_excused():
+    start, frame = "Traceback (most recent call last):", '  File "{}", line 812, in {}'
+    grpc = frame.format("aio/server.pyx.pxi", "grpc._cython.cygrpc._schedule_rpc_coro")
+    assert verdict.tracebacks([start, grpc, "asyncio.exceptions.CancelledError"]) == []
+    assert verdict.tracebacks([start, frame.format("manager.py", "run")]) == [start]
+
+
 def test_tracebacks_are_found_in_logs_and_commands():
     crash = r'{"event": "failed", "exception": "Traceback (most recent call last):\n  File"}'
     bug = "Error: swarmpy failed (KeyError: 'x'); this is a bug: run it again with SWARMPY_DEBUG=1 for a traceback"
