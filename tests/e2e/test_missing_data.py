@@ -43,12 +43,13 @@ async def stop(swarm):
 
 
 async def missing_data_issue(swarm):
-    async def find():
-        return [one for one in await swarm.client.cluster.issues() if one.kind == "service"]
+    """Until the node has reported the volume as missing, the service's issue is only that a replica is."""
 
-    (issue,) = await swarm.until(find, what="the service has an issue")
-    assert issue.condition == "data_missing"
-    return issue
+    async def find():
+        issues = [one for one in await swarm.client.cluster.issues() if one.kind == "service"]
+        return [one.condition for one in issues] == ["data_missing"] and issues[0]
+
+    return await swarm.until(find, what="the service's only issue is its missing data")
 
 
 async def test_replica_starts_on_its_data_or_waits_until_a_user_decides(tmp_path):
