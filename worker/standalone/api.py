@@ -22,6 +22,7 @@ from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
+from swarmpy.worker.concurrency.shared_lock import SharedLock
 from swarmpy.worker.executor.container.components import ContainerSubsystem
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.protocol import signal_number
@@ -66,11 +67,11 @@ class ContainerApi:
         self.runner = runner
         self.list_cache = ContainerListCache()
         self.pauses_recovered = asyncio.Event()  # set once freezes left by a crashed worker's `commit` are undone
-        self._pause_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._pause_locks: WeakValueDictionary[str, SharedLock] = WeakValueDictionary()
 
-    def pause_lock(self, container_id: str) -> asyncio.Lock:
-        """Return the lock that a backup or a commit holds while it has a container paused."""
-        return self._pause_locks.setdefault(container_id, asyncio.Lock())
+    def pause_lock(self, container_id: str) -> SharedLock:
+        """Return the lock that a backup or a commit holds while it has a container paused. Execs share it to start."""
+        return self._pause_locks.setdefault(container_id, SharedLock())
 
     # Queries.
 
@@ -327,7 +328,7 @@ class ContainerApi:
         return self._standalone_view(self.manager.records.get(record.id, record))
 
     async def pause(self, ref: str) -> Container:
-        async with self.pause_lock(self.get_standalone(ref, "pause").id):
+        async with self.pause_lock(self.get_standalone(ref, "pause").id).exclusive():
             return await self._pause(ref)
 
     async def _pause(self, ref: str) -> Container:

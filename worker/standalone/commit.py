@@ -50,7 +50,7 @@ async def commit(
 async def paused(api: ContainerApi, container_id: str) -> AsyncIterator[None]:
     """Pause a container for the duration of the block, if it is running and not already paused."""
     await api.pauses_recovered.wait()
-    async with api.pause_lock(container_id):
+    async with api.pause_lock(container_id).exclusive():
         state = api.get(container_id).state
         if not state.pid or state.status is ContainerStatus.PAUSED:
             yield

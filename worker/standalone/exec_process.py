@@ -247,7 +247,7 @@ async def execute(
         return None
 
     try:
-        async with api.pause_lock(container.id):
+        async with api.pause_lock(container.id).shared():
             # Not interruptible: a command that has started must be waited for, even if its client has just left.
             failure = await run_to_completion(start())
         if failure is not None or command.output is None or command.output.tap is None:
