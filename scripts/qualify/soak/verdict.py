@@ -5,7 +5,6 @@ Lost writes and empty starts are judged as in the trial. All time limits are sum
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -44,8 +43,10 @@ ALLOWED_GROWTH: Final = {"memory": 12 << 20, "descriptors": 8, "disk": 64 << 20,
 MIN_SAMPLES: Final = 12
 VOLUMES: Final = ("shop_db", "shop_redis", *(f"pg_{name}-{slot}" for name in ("etcd", "pg") for slot in (1, 2, 3)))
 _TRACEBACK: Final = re.compile(r"Traceback \(most recent call last\)")
-_GRPC_AT_EXIT: Final = re.compile(r'  File ".*", line \d+, in grpc\._cython\.cygrpc\._schedule_rpc_coro')
-"""The first frame of the traceback that gRPC itself prints for a call that is still open when its process exits."""
+_GRPC_AT_EXIT: Final = re.compile(
+    r'  File ".*", line \d+, in grpc\._cython\.cygrpc\._schedule_rpc_coro\nasyncio\.exceptions\.CancelledError'
+)
+"""The whole body of the traceback that gRPC itself prints for a call that is still open when its process exits."""
 _CLI_BUG: Final = re.compile(r"swarmpy failed \(.*this is a bug")
 
 
@@ -115,8 +116,9 @@ def shared_volumes(mounts: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
 
 def tracebacks(log: Iterable[str]) -> list[str]:
     """Return the lines of a node's log that have a traceback."""
-    pairs = itertools.pairwise((*log, ""))
-    return [line for line, following in pairs if _TRACEBACK.search(line) and not _GRPC_AT_EXIT.match(following)]
+    lines = list(log)
+    starts = (index for index, line in enumerate(lines) if _TRACEBACK.search(line))
+    return [lines[index] for index in starts if not _GRPC_AT_EXIT.fullmatch("\n".join(lines[index + 1 : index + 3]))]
 
 
 def cli_bugs(transcript: Iterable[str]) -> list[str]:

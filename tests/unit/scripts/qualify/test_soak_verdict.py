@@ -81,6 +81,7 @@ def test_only_grpcs_own_traceback_is_excused():
     grpc = frame.format("aio/server.pyx.pxi", "grpc._cython.cygrpc._schedule_rpc_coro")
     assert verdict.tracebacks([start, grpc, "asyncio.exceptions.CancelledError"]) == []
     assert verdict.tracebacks([start, frame.format("manager.py", "run")]) == [start]
+    assert verdict.tracebacks([start, grpc, frame.format("manager.py", "run")]) == [start]
 
 
 def test_tracebacks_are_found_in_logs_and_commands():
