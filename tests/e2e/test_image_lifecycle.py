@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import shutil
 
 import pytest
 
@@ -21,11 +22,13 @@ from swarmpy.worker.image.collector import (
     HISTORY_MIN_AGE_S,
     ImageGarbageCollector,
     containerd_disk_usage,
+    containerd_free_bytes,
 )
 from swarmpy.worker.image.components import build_image_components
 from swarmpy.worker.image.task_images import CHECK_TIMEOUT_S, RECHECK_INTERVAL_S, TaskImageProvider
 from swarmpy.worker.image.types import image_labels
 from tests.support.clock import FakeClock
+from tests.support.containerd_process import ContainerdProcess
 from tests.support.image_store import DRIVER
 from tests.support.images import Entry, ImageBuilder, write_layout_tar
 from tests.support.registries import Delay, ScriptedRegistry, Status
@@ -235,8 +238,16 @@ async def test_expired_swarm_images_are_removed_without_a_pull_or_disk_pressure(
     assert len(await rig.client.snapshots(DRIVER).list()) == 2
 
 
-async def test_containerd_disk_usage_is_measured(client):
-    assert 0 < await containerd_disk_usage(client, DRIVER) <= 100
+async def test_the_disk_of_a_containerd_without_images_is_measured():
+    with ContainerdProcess() as containerd:
+        client = await containerd.client()
+        try:
+            # Only containerd 1.6 has this directory before the first write.
+            shutil.rmtree(containerd.directory / "root/io.containerd.content.v1.content", ignore_errors=True)
+            assert 0 < await containerd_disk_usage(client, DRIVER) <= 100
+            assert 0 < await containerd_free_bytes(client) <= shutil.disk_usage(containerd.directory).total
+        finally:
+            await client.close()
 
 
 async def test_prune_all_removes_the_spare_tags_of_an_image_in_use(rig, tmp_path):

@@ -7,6 +7,7 @@ import math
 import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from pathlib import Path
 from typing import Final
 
 import grpc.aio
@@ -206,7 +207,12 @@ async def _plugin_disks(client: ContainerdConnection, *filters: str) -> list[os.
     disks = []
     for root in (one.exports["root"] for one in await client.introspection.plugins(*filters) if "root" in one.exports):
         try:
-            disks.append(await asyncio.to_thread(os.statvfs, root))
+            disks.append(await asyncio.to_thread(_disk_of, Path(root)))
         except OSError as error:
             raise precondition(f"cannot measure the disk usage of {root}: {error.strerror}") from error
     return disks
+
+
+def _disk_of(directory: Path) -> os.statvfs_result:
+    """Measure the disk that a directory is on, or will be on: since 1.7, containerd creates it at the first write."""
+    return os.statvfs(next(path for path in (directory, *directory.parents) if path.exists()))
