@@ -114,9 +114,13 @@ class _BlockingBody(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        data = asyncio.run_coroutine_threadsafe(self._body.read(len(buffer)), self._loop).result()
+        data = asyncio.run_coroutine_threadsafe(self._read(len(buffer)), self._loop).result()
         buffer[: len(data)] = data
         return len(data)
+
+    async def _read(self, max_bytes: int) -> bytes:
+        # gzip and tarfile read repeatedly at the end of a file, for which aiohttp would log a stack trace.
+        return b"" if self._body.at_eof() else await self._body.read(max_bytes)
 
 
 @contextlib.asynccontextmanager

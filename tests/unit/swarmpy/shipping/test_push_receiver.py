@@ -40,6 +40,13 @@ async def test_a_layer_has_the_same_digests_however_it_arrives(tmp_path, parts):
     assert (layer.blob, layer.path.read_bytes()) == (expected.blob, expected.path.read_bytes())
 
 
+@pytest.mark.parametrize("size_bytes", [0, 100, 400_000, 3_000_000])
+async def test_an_upload_logs_nothing(tmp_path, caplog, size_bytes):
+    async with receive_pushes(tmp_path) as receiver:
+        await push(receiver, gzip.compress(tar_bytes([Entry("a", bytes(size_bytes))])))
+    assert caplog.messages == []
+
+
 def test_a_whole_layer_needs_no_second_pass(tmp_path):
     assert receive_layer(io.BytesIO(LAYER), tmp_path / "a").blob == pack_layer(io.BytesIO(LAYER), tmp_path).blob
 
