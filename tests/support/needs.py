@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import functools
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -191,12 +192,35 @@ NEEDS: Final = {
 }
 
 
+VERSION_FLAGS: Final = {
+    "containerd": "--version",
+    "runc": "--version",
+    "crun": "--version",
+    "haproxy": "-v",
+    "dockerd": "--version",
+}
+"""The requirements that `scripts/fetch_programs.sh` provides in other versions, and the flag that prints each one's."""
+
+
 def locate(program: str) -> str | None:
     """Return the path of a program, or None if it is not installed."""
     is_from_conda = program == "docker" or any(
         program in need.programs for need in NEEDS.values() if need.source is Source.CONDA
     )
     return shutil.which(program, path=f"{DOCKER_CLIENTS}:{SEARCH_PATH}" if is_from_conda else SEARCH_PATH)
+
+
+def unpacked_programs() -> dict[str, str]:
+    """Return the paths of the programs that this run uses in place of the system's."""
+    paths = {program: locate(program) for name in VERSION_FLAGS for program in NEEDS[name].programs}
+    return {program: path for program, path in paths.items() if path and not os.path.realpath(path).startswith("/usr/")}
+
+
+def version(program: str) -> str:
+    """Return the version of an installed program from `VERSION_FLAGS`."""
+    command = (locate(program) or program, VERSION_FLAGS[program])
+    output = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60).stdout
+    return found[0] if (found := re.search(r"\d+(\.\d+)+", output)) else "of an unknown version"
 
 
 def expand(names: Iterable[str]) -> set[str]:

@@ -2,11 +2,13 @@
 
 It skips tests whose requirements are not met, and ends the run with a line that names what would enable them. A test
 finds only the base programs and those that it declares on PATH, so a missing declaration fails on every machine.
+`SWARMPY_NEEDING=containerd,haproxy` selects the tests that need any of these, and the summary names their versions.
 """
 
 from __future__ import annotations
 
 import os
+import platform
 import sys
 from collections.abc import Generator
 from pathlib import Path
@@ -18,6 +20,12 @@ from tests.support import needs
 
 _UNMET: Final = "unmet_needs"
 """The user property that carries a skipped test's unmet requirements from an xdist worker to the controller."""
+_MET: Final = "met_needs"
+"""The same for the requirements of a test that runs."""
+
+
+def _declared(item: pytest.Item) -> set[str]:
+    return {name for marker in item.iter_markers("needs") for name in marker.args}
 
 
 class NeedsPlugin:
@@ -33,10 +41,20 @@ class NeedsPlugin:
         self._required = {needs.Source[word.upper()] for word in os.getenv("SWARMPY_REQUIRE", "").split(",") if word}
         self._skipped = 0
         self._unmet: set[str] = set()
+        self._met: set[str] = set()
+        self._selected = {word for word in os.getenv("SWARMPY_NEEDING", "").split(",") if word}
+        if unknown := sorted(self._selected - needs.NEEDS.keys()):
+            raise pytest.UsageError(f"SWARMPY_NEEDING: {', '.join(unknown)} is not in tests/support/needs.py")
+
+    def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
+        if self._selected:
+            kept = {item for item in items if self._selected & needs.expand(_declared(item) & needs.NEEDS.keys())}
+            config.hook.pytest_deselected(items=[item for item in items if item not in kept])
+            items[:] = [item for item in items if item in kept]
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        declared = {name for marker in item.iter_markers("needs") for name in marker.args}
+        declared = _declared(item)
         if unknown := sorted(declared - needs.NEEDS.keys()):
             pytest.fail(f"unknown requirement {', '.join(unknown)}: add it to tests/support/needs.py", pytrace=False)
         os.environ["PATH"] = needs.SEARCH_PATH  # for the probes
@@ -48,6 +66,7 @@ class NeedsPlugin:
                 pytest.fail(f"{reason} (SWARMPY_REQUIRE forbids skipping it)", pytrace=False)
             item.user_properties.append((_UNMET, " ".join(unmet)))
             pytest.skip(reason)
+        item.user_properties.append((_MET, " ".join(declared)))
         self._link(needs.BASE_PROGRAMS.union(*(needs.NEEDS[name].programs for name in needs.expand(declared))))
 
     def _link(self, programs: frozenset[str]) -> None:
@@ -71,6 +90,12 @@ class NeedsPlugin:
         if report.skipped and (unmet := dict(report.user_properties).get(_UNMET)):
             self._skipped += 1
             self._unmet.update(str(unmet).split())
+        self._met.update(str(dict(report.user_properties).get(_MET, "")).split())
+
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
+        used = needs.expand(self._met)
+        programs = "".join(f", {name} {needs.version(name)}" for name in needs.VERSION_FLAGS if name in used)
+        terminalreporter.write_line(f"Tested with Python {platform.python_version()}{programs}")
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> Generator[None]:

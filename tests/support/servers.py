@@ -19,6 +19,7 @@ from scripts.cluster.internet import Internet
 from swarmpy import __version__
 from swarmpy.client.contexts import SshHost
 from swarmpy.provision.archive import Manifest, pack
+from tests.support import needs
 from tests.support.installations import write_launchers
 from tests.support.sshd import Laptop, generate_key, write_script
 
@@ -96,6 +97,8 @@ class Server:
         with log.open("wb") as file:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
         blocking_until(lambda: "Server listening" in log.read_text(), what=f"sshd listens (see {log})")
+        for program, path in needs.unpacked_programs().items():  # logins do not inherit this run's PATH
+            self.run(f"ln -sf {shlex.quote(path)} /usr/local/bin/{program}")
 
     def path(self, name: str) -> Path:
         """Return the path of one of the server's files."""
