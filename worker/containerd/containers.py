@@ -11,6 +11,7 @@ from google.protobuf.field_mask_pb2 import FieldMask
 from swarmpy.worker.containerd.api import containers_pb2 as pb
 from swarmpy.worker.containerd.api import runc_pb2
 from swarmpy.worker.containerd.api.containers_pb2_grpc import ContainersStub
+from swarmpy.worker.containerd.sandboxes import SandboxRecords
 from swarmpy.worker.containerd.transport import Transport, to_unix_time
 from swarmpy.worker.containerd.types import RUNC, Container, RuncOptions
 
@@ -24,6 +25,7 @@ class Containers:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._stub = ContainersStub(transport.channel)
+        self._sandboxes = SandboxRecords(transport)
 
     async def create(self, container: Container) -> None:
         """Create a container record. Raises ALREADY_EXISTS if the id is taken."""
@@ -53,6 +55,7 @@ class Containers:
 
     async def delete(self, container_id: str) -> None:
         """Delete a record. Raises FAILED_PRECONDITION if the container still has a task."""
+        await self._sandboxes.delete(container_id)  # first, because a sweep finds only the container's record
         request = pb.DeleteContainerRequest(id=container_id)
         await self._transport.call(self._stub.Delete, request, f"delete container {container_id}")
 

@@ -20,6 +20,7 @@ from swarmpy.worker.containerd.api import metrics_v1_pb2, metrics_v2_pb2, task_p
 from swarmpy.worker.containerd.api import tasks_pb2 as pb
 from swarmpy.worker.containerd.api.tasks_pb2_grpc import TasksStub
 from swarmpy.worker.containerd.containers import encode_oci_object
+from swarmpy.worker.containerd.sandboxes import SandboxRecords
 from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, mounts_to_proto, to_unix_time
 from swarmpy.worker.containerd.types import (
     ALIVE_STATUSES,
@@ -51,6 +52,7 @@ class Tasks:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._stub = TasksStub(transport.channel)
+        self._sandboxes = SandboxRecords(transport)
         self._pause_locks: WeakValueDictionary[str, SharedLock] = WeakValueDictionary()
 
     async def create(
@@ -84,6 +86,8 @@ class Tasks:
 
     async def start(self, container_id: str, exec_id: str = "") -> int:
         """Start a created task or exec process, and return its pid."""
+        if not exec_id:  # no earlier, so that containerd still removes the shim of an interrupted `create`
+            await self._sandboxes.create(container_id)
         request = pb.StartRequest(container_id=container_id, exec_id=exec_id)
         operation = f"start {_describe_process(container_id, exec_id)}"
         # If the process were frozen halfway, the shim would wait for it, and would not handle the resume either.
