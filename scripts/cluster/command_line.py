@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from scripts.cluster.forks import ForkedProcess
 from swarmpy.aio.cancellation import wait_readable
+
+CLI_BUG: Final = re.compile(
+    r"^[^|\n]*(Traceback|Stack) \(most recent call last\)|swarmpy failed \(.*this is a bug", re.MULTILINE
+)
+"""A stack trace, or the message that replaces one. After a `|`, the CLI only quotes a task's output."""
 
 
 @dataclass(frozen=True)
@@ -34,7 +41,14 @@ async def run(args: Sequence[str], environ: Mapping[str, str], *, stdin: bytes =
         )
         await wait_readable(command.report.fileno())
         out, err = map(_read_output, descriptors[1:])
+        reject_stack_traces(err)
         return Output(command.wait(), out, err)
+
+
+def reject_stack_traces(output: str) -> None:
+    """Fail if the CLI has printed a stack trace, whatever its exit status. Call it in any helper that runs the CLI."""
+    if CLI_BUG.search(output):
+        raise AssertionError(f"the CLI printed a stack trace or reported a bug:\n{output}")
 
 
 def _read_output(descriptor: int) -> str:

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from scripts.cluster import ROOT
-from scripts.cluster.command_line import Output
+from scripts.cluster.command_line import Output, reject_stack_traces
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import STACK_LABEL
 from tests.support.overlay_swarm import OverlaySwarm
@@ -73,6 +73,7 @@ async def deployer(swarm, name, stack, allow):
         finally:
             if process.returncode is None:
                 process.kill()
+        reject_stack_traces(err.decode())
         return Output(await process.wait(), out.decode(), err.decode())
 
     return run

@@ -12,6 +12,7 @@ import subprocess
 import pytest
 import pytest_asyncio
 
+from scripts.cluster.command_line import reject_stack_traces
 from scripts.cluster.node import PROGRAM
 from scripts.cluster.polling import until
 from tests.support.builders import commit_all
@@ -83,6 +84,7 @@ async def laptop(swarm, tmp_path, *role):
         command = (*words, str(PROGRAM), *shlex.split(line))
         options = {"cwd": tmp_path, "env": environ, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         done = await asyncio.to_thread(subprocess.run, command, text=True, timeout=60, check=False, **options)
+        reject_stack_traces(done.stdout)
         assert done.returncode == status, done.stdout
         return done.stdout
 

@@ -12,6 +12,7 @@ import pytest
 
 import swarmpy
 from scripts.cluster import Namespaces, blocking_until, internet
+from scripts.cluster.command_line import reject_stack_traces
 from swarmpy.daemon.needrestart import EXCEPTION_FILE
 from tests.support.servers import Server, make_archive
 from tests.support.sshd import Laptop, write_script
@@ -46,6 +47,7 @@ class Site:
     def cli(self, *arguments, status=0):
         process = self.start_cli(*arguments)
         out, err = process.communicate()
+        reject_stack_traces(err)
         assert process.returncode == status, err
         return out + err
 

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from scripts.cluster.command_line import reject_stack_traces
+
 CTRL_C: Final = "\x03"
 LAST_BYTES: Final = 2000  # how much output to show on a failure
 _TIMEOUT_S: Final = 60.0
@@ -86,6 +88,7 @@ class TerminalSession:
             os.close(theirs)
         try:
             output, interrupted = self._interact(ours, time.monotonic() + deadline_s, text)
+            reject_stack_traces(output)
             return TerminalResult(process.wait(_TIMEOUT_S), output, interrupted)
         finally:
             os.close(ours)

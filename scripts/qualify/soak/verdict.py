@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from scripts.cluster.command_line import CLI_BUG
 from scripts.qualify.soak.periods import BACKUP_PERIOD_S, LOG_RETENTION_S
 from scripts.qualify.soak.plan import Round
 from scripts.qualify.soak.result import Check
@@ -47,7 +48,6 @@ _GRPC_AT_EXIT: Final = re.compile(
     r'  File ".*", line \d+, in grpc\._cython\.cygrpc\._schedule_rpc_coro\nasyncio\.exceptions\.CancelledError'
 )
 """The whole body of the traceback that gRPC itself prints for a call that is still open when its process exits."""
-_CLI_BUG: Final = re.compile(r"swarmpy failed \(.*this is a bug")
 
 
 @dataclass(frozen=True)
@@ -122,8 +122,8 @@ def tracebacks(log: Iterable[str]) -> list[str]:
 
 
 def cli_bugs(transcript: Iterable[str]) -> list[str]:
-    """Return the lines in which a command has reported an unexpected exception."""
-    return list(filter(_CLI_BUG.search, transcript))
+    """Return the lines in which a command has printed a stack trace or reported an unexpected exception."""
+    return list(filter(CLI_BUG.search, transcript))
 
 
 @dataclass(frozen=True)
