@@ -19,12 +19,16 @@ from scripts.trial import accounting
 from scripts.trial.events import reinitialize_replicas
 from scripts.trial.production import COMMAND_TIMEOUT_S, SHOP_HOST, Production, TrialError
 from swarmpy.provision.archive import ReleaseArchive
+from tests.support.images import busybox_image
 from tests.support.pages import Command, commands
 from tests.support.sshd import Laptop
+from tests.support.swarm_images import upload
 from tests.support.terminal import TerminalSession
 
 PAGE: Final = "docs/guide/lost-swarm.md"
 _NEW_SERVER: Final = re.compile(r"root@203\.0\.113\.(\d+)")
+_UPLOADED: Final = "uploaded"
+"""A service with a swarm image, which must be the first image on each new server."""
 _DESTROYED_DATA: Final = ("order", "patroni")
 """The clients whose writes are on the hosts' disks. The uploads are on a file server."""
 
@@ -34,6 +38,7 @@ async def rebuild(production: Production, hosts: InstalledHosts, archive: Releas
     guide = [command for command in commands(PAGE) if not command.not_run]
     reader = _Reader(production, archive, cli)
     reader.trust((await production.cli("route", "ca", quiet=True)).out)
+    await _create_uploaded_service(production)
     backup_s = time.time()
     await production.cli("backup", "run")
     await production.save_logs()
@@ -61,6 +66,13 @@ async def rebuild(production: Production, hosts: InstalledHosts, archive: Releas
     return Outcome(summary, failures)
 
 
+async def _create_uploaded_service(production: Production) -> None:
+    async with production.control_host.connect() as client:
+        image = (await upload(client, "", busybox_image())).status.image
+    flags = (f"--name={_UPLOADED}", "--replicas=0", "--replicas-max-per-node=1", "--stop-signal=KILL")
+    await production.cli("service", "create", *flags, image.id, "sleep", "3600")
+
+
 async def _follow(production: Production, reader: _Reader, guide: list[Command]) -> None:
     """Type the commands, and between them do what is specific to this production."""
     for command in guide:
@@ -70,6 +82,8 @@ async def _follow(production: Production, reader: _Reader, guide: list[Command])
             reader.point_dns_at(production.hosts.nodes[0].address)
         await reader.type(command)
         if "swarmpy node add" in command.text:
+            await production.cli("service", "scale", f"{_UPLOADED}={len(production.hosts.nodes)}")
+            await production.cli("service", "rm", _UPLOADED)
             await production.import_images()  # in place of a registry
             await production.cli("service", "rm", "load")  # its records have no backup, and its host is gone
 

@@ -73,7 +73,7 @@ RUN exit 1
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def swarm():
-    async with OverlaySwarm(1) as running:
+    async with OverlaySwarm(1, empty=True) as running:
         yield running
 
 

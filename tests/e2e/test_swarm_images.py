@@ -87,7 +87,7 @@ async def upload_and_drain_a_holder(swarm):
 
 
 async def test_an_image_is_uploaded_once_and_survives_prunes_and_its_holders():
-    async with OverlaySwarm(3) as swarm:
+    async with OverlaySwarm(3, empty=True) as swarm:
         client, images = swarm.client, swarm.client.swarm_images
         first = await upload_and_drain_a_holder(swarm)
         second = await upload(client, "shop", version(b"2"))

@@ -48,13 +48,21 @@ T = TypeVar("T")
 class OverlaySwarm(Swarm):
     """A cluster whose nodes run as root on separate hosts, with busybox loaded as `IMAGE`.
 
-    Leaving the context fails if any resources were leaked. With `mesh`, the test also needs "mesh".
+    Leaving the context fails if any resources were leaked. With `mesh`, the test also needs "mesh". With `empty`, the
+    nodes have never held an image, like new servers.
     """
 
     def __init__(
-        self, size: int, *, options: Sequence[str] = (), mesh: bool = False, network: Network | None = None
+        self,
+        size: int,
+        *,
+        options: Sequence[str] = (),
+        mesh: bool = False,
+        network: Network | None = None,
+        empty: bool = False,
     ) -> None:
         super().__init__(size, options=(*STOP_TASKS, "--containerd", "", *options), network=network or Namespaces())
+        self._is_empty = empty
         if mesh:
             self.spec = replace(self.spec, mesh=MeshSpec())
 
@@ -65,6 +73,8 @@ class OverlaySwarm(Swarm):
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
+        if self._is_empty:
+            return self
         archive = self.root / "image.tar"
         write_layout_tar(archive, {IMAGE: busybox_image()})
         for node in self.nodes:
