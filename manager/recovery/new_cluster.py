@@ -13,6 +13,7 @@ from swarmpy.manager.backups.loader import is_loader_of
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import (
+    ALERT_RECEIVERS,
     BACKUP_TARGETS,
     CLUSTERS,
     NODES,
@@ -53,7 +54,13 @@ class RecoveredMembership:
 
 
 def force_new_cluster(
-    state: StoreState, index: int, founder: RecoveringManagerInfo, *, now_s: float, is_restore: bool = False
+    state: StoreState,
+    index: int,
+    founder: RecoveringManagerInfo,
+    *,
+    now_s: float,
+    is_restore: bool = False,
+    is_drill: bool = False,
 ) -> RecoveredMembership:
     """Make `founder` the only manager, with one transaction at log entry `index`.
 
@@ -62,6 +69,7 @@ def force_new_cluster(
 
     Args:
         is_restore: the state is from a snapshot file.
+        is_drill: the original swarm is still running.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, the state has no cluster, is from a newer release, or does not contain this
@@ -98,6 +106,7 @@ def force_new_cluster(
         *(_put(UPGRADES, after_recovery(upgrade), revision) for upgrade in state.rows(UPGRADES).all()),
         *(_protect_data(state, revision) if is_restore else ()),
         *(_end_transfers(state, revision) if is_restore else ()),
+        *(_remove_receivers(state) if is_drill else ()),
     ]
     data = codec.encode_entry(state.digest, revision, [codec.EncodedTransaction(changes)])
     state.apply(index, data)
@@ -136,6 +145,11 @@ def _end_transfers(state: StoreState, revision: int) -> Iterator[codec.EncodedCh
         yield _put(VOLUME_TRANSFERS, ended, revision)
         loaders = (one for one in state.rows(SERVICES).all() if is_loader_of(one.name, transfer))
         yield from (codec.encode_change(SERVICES, one.id, None) for one in loaders)
+
+
+def _remove_receivers(state: StoreState) -> Iterator[codec.EncodedChange]:
+    """A copy's alerts would be false alarms, and its heartbeats would hide an outage of the original."""
+    return (codec.encode_change(ALERT_RECEIVERS, one.id, None) for one in state.rows(ALERT_RECEIVERS).all())
 
 
 def _sole_manager_row(known: Node | None, founder: RecoveringManagerInfo, member_id: int, now_s: float) -> Node:

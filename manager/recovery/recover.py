@@ -102,7 +102,12 @@ class _RecoveryAttempt:
         before, revision = source.state.rows(NODES).get(founder.node_id), source.state.revision
         index = source.index + 1
         membership = force_new_cluster(
-            source.state, index, founder, now_s=self._now_s, is_restore=source.saved is not None
+            source.state,
+            index,
+            founder,
+            now_s=self._now_s,
+            is_restore=source.saved is not None,
+            is_drill=self.order.is_drill,
         )
         if source.saved is not None:
             lines = recovery_report.restore_report(source, source.saved, revision, membership.given_up, founder.addr)

@@ -146,6 +146,11 @@ class Session:
         except SwarmError:  # it is closed
             return False
 
+    @property
+    def command_prefix(self) -> str:
+        """The start of a suggested command, which must go to the same context as this one."""
+        return f"{self.program_name} --context {self.context}" if self.context else self.program_name
+
     def remote_context(self) -> RemoteContext | UserPortContext | None:
         """Return the selected context, or None if commands go to the node on this machine."""
         from swarmpy.client.contexts import ContextStore

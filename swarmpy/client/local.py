@@ -154,6 +154,7 @@ class LocalNode:
         *,
         advertise_addr: str = "",
         listen_addr: str = "",
+        is_drill: bool = False,
         timeout_s: float = RECOVERY_TIMEOUT_S,
     ) -> Recovered:
         """Restore a cluster from a snapshot file, with this node as its only manager.
@@ -161,11 +162,14 @@ class LocalNode:
         Args:
             chunks: returns the file's bytes in chunks of at most a few megabytes; called for each attempt.
             advertise_addr: host or host:port; defaults to the node's address and port 2377.
+            is_drill: leave out the alert receivers, because the original is still running. Nodes up to 0.5.0 keep them.
         """
 
         async def requests() -> AsyncIterator[pb.RestoreRequest]:
             for chunk in chunks():
-                yield pb.RestoreRequest(chunk=chunk, advertise_addr=advertise_addr, listen_addr=listen_addr)
+                yield pb.RestoreRequest(
+                    chunk=chunk, advertise_addr=advertise_addr, listen_addr=listen_addr, is_drill=is_drill
+                )
 
         async def send(
             request: Callable[[], AsyncIterator[pb.RestoreRequest]], *, timeout: float | None = None

@@ -22,12 +22,13 @@ class RecoveryKind(enum.StrEnum):
 class RecoveryOrder(Model, frozen=True):
     """A request to restart the cluster with this manager as its only Raft member.
 
-    `hostname` names the node if it is new to the cluster.
+    `hostname` names the node if it is new to the cluster. `is_drill` marks the restore of a swarm that is running.
     """
 
     id: str
     kind: RecoveryKind
     hostname: str = ""
+    is_drill: bool = False
 
 
 class RecoveryReport(Model, frozen=True):

@@ -9,7 +9,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
-from scripts.cluster import Cluster
+from scripts.cluster import Cluster, until
 from swarmpy.errors import SwarmError
 from swarmpy.manager.backups.calls import ResticCalls
 from swarmpy.model.backup_history import next_record
@@ -18,6 +18,7 @@ from swarmpy.restic.bucket import check_bucket_exists
 from swarmpy.security.recovery_key import repository_access
 from tests.support import backup_servers as servers
 from tests.support.restic_repositories import create_repositories
+from tests.support.webhook_server import webhook_server
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("restic")]
 
@@ -103,14 +104,21 @@ async def test_only_one_of_two_swarms_writes_to_a_target(tmp_path):
     key = servers.new_target(url).recovery_key.encode()
     create_repositories(tmp_path / "nfs", key.decode())
     add = ("backup", "target", "add", "--recovery-key-file=-", "main", url)
-    async with Cluster() as first, Cluster() as second:
+    async with Cluster() as first, Cluster() as second, webhook_server() as monitor:
         original, other = first.manager, second.manager
         await original.cli(*add, stdin=key)
+        await original.cli("alert", "add", "--name=monitor", "--heartbeat", f"{monitor.url}/ping")
         await original.cli("backup", "run")
+        await original.cli("alert", "rm", "monitor")  # from here on, only a copy can call it
         await original.cli("backup", "verify")  # or its first trial would lock the repository later
         assert "it was added read-only" in (await other.cli(*add, stdin=key)).err
         await other.cli("swarm", "leave", "--force")
+        monitor.requests.clear()
+        assert "stays read-only" in (await other.cli("swarm", "restore", "--read-only", url, stdin=key)).out
+        await other.cli("swarm", "leave", "--force")
+        assert not monitor.requests
         await other.cli("swarm", "restore", url, stdin=key)
+        await until(lambda: monitor.requests, what="the swarm that has taken over sends heartbeats")
         await other.cli("backup", "run")
         refused = await original.cli("backup", "run", check=False)
         assert refused.status == 1 and "was taken over by another swarm" in refused.err

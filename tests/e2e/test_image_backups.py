@@ -34,7 +34,7 @@ def stored_bytes(directory) -> int:
 async def test_a_restored_swarm_runs_and_rolls_back_without_an_upload(tmp_path):
     target, key = tmp_path / "nfs", new_recovery_key(os.urandom)
     create_repositories(target, key)
-    async with OverlaySwarm(1) as swarm:
+    async with OverlaySwarm(1, empty=True) as swarm:
         old = swarm.manager
         options = ("--update-monitor=1ms", "--rollback-monitor=1ms", "--stop-signal=KILL")
         await run(old, "service", "create", "--name=web", *options, await push(swarm, b"1"), "sleep", "3600")
@@ -53,6 +53,7 @@ async def test_a_restored_swarm_runs_and_rolls_back_without_an_upload(tmp_path):
         new = await swarm.add("node2")
         swarm.managers[:] = [new]
         await run(new, "swarm", "restore", str(target), stdin=key.encode())
+        assert len(await new.client.swarm_images.available("")) == 2
         async with fast_heartbeats(swarm):
             node_id = (await new.client.node.info()).node_id
 
@@ -69,3 +70,9 @@ async def test_a_restored_swarm_runs_and_rolls_back_without_an_upload(tmp_path):
         assert incomplete.status == 1 and "Backed up the swarm's state" in incomplete.out
         assert f"cannot save {unused}: no node that holds it is up" in incomplete.err
         assert "target main lacks swarm images that are in use" in (await run(new, "alert", "issues")).out
+
+        await run(new, "swarm", "leave", "--force")
+        lacking = await run(new, "swarm", "restore", str(target), stdin=key.encode(), check=False)
+        assert (lacking.status, lacking.err.count("Error: ")) == (1, 1)
+        assert f"without the image {unused}, so lost cannot start" in lacking.err
+        assert "it has no backup of the image" in lacking.err

@@ -74,6 +74,10 @@ def test_a_swarm_outlives_its_quorum_and_then_all_its_servers(site, tmp_path):
     third.run("/usr/sbin/iptables -P INPUT DROP")
     assert "was installed, but has no swarm yet" in site.cli(*restore, status=1)
     third.run("/usr/sbin/iptables -P INPUT ACCEPT")
+    drill = site.cli("--context", "drill", *restore, "--read-only")
+    assert "Then run `swarmpy --context drill volume restore --lost`" in drill
+    assert site.cli("context", "show").strip() == first.address
+    site.cli("--context", "drill", "swarm", "leave", "--force")
     output = site.cli(*restore)
     assert f"{third.name}: ufw is active" in output
     assert output.count(f"{third.login}: checking") == 1

@@ -142,7 +142,7 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
                 yield request.chunk
 
         addresses = await resolve_addresses(AddressOptions(first.advertise_addr, first.listen_addr))
-        identity, kept = await self._membership.restore(chunks(), addresses)
+        identity, kept = await self._membership.restore(chunks(), addresses, is_drill=first.is_drill)
         return pb.RestoreResponse(
             node_id=identity.node_id, cluster_id=identity.cluster_id, addr=identity.advertise_addr, kept=kept
         )

@@ -398,7 +398,7 @@ class Membership:
             return identity, ((warning,) if warning else ()) + kept
 
     async def restore(
-        self, chunks: AsyncIterator[bytes], addresses: AddressOptions
+        self, chunks: AsyncIterator[bytes], addresses: AddressOptions, *, is_drill: bool = False
     ) -> tuple[Identity, tuple[str, ...]]:
         """Restore a cluster from a snapshot with this node as its only manager. Returns as `force_new_cluster` does.
 
@@ -422,7 +422,7 @@ class Membership:
                 self._keys.set_unlock_key(header.cluster.unlock_key)
                 self._keys.save(identity)
                 await self._keys.send_key()
-                kept = await self._recovery.restore()
+                kept = await self._recovery.restore(is_drill=is_drill)
             except BaseException:
                 await self._roll_back()
                 raise

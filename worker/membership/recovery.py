@@ -93,14 +93,17 @@ class ClusterRecovery:
             verified = await asyncio.to_thread(writer.finish)
         return verified.header
 
-    async def restore(self) -> tuple[str, ...]:
+    async def restore(self, *, is_drill: bool = False) -> tuple[str, ...]:
         """Start the manager from the received snapshot. Return messages on what was kept.
 
         Raises:
             SwarmError: as for `force`.
         """
         order = RecoveryOrder(
-            id=new_id(self._random_bytes), kind=RecoveryKind.RESTORE, hostname=self._node_env.hostname
+            id=new_id(self._random_bytes),
+            kind=RecoveryKind.RESTORE,
+            hostname=self._node_env.hostname,
+            is_drill=is_drill,
         )
         self._write_order(order)
         await self._manager.run()

@@ -521,19 +521,23 @@ class RestoreRequest(_message.Message):
     CHUNK_FIELD_NUMBER: _builtins.int
     ADVERTISE_ADDR_FIELD_NUMBER: _builtins.int
     LISTEN_ADDR_FIELD_NUMBER: _builtins.int
+    IS_DRILL_FIELD_NUMBER: _builtins.int
     chunk: _builtins.bytes
     advertise_addr: _builtins.str
     listen_addr: _builtins.str
+    is_drill: _builtins.bool
+    """leave out the alert receivers"""
     def __init__(
         self,
         *,
         chunk: _builtins.bytes = ...,
         advertise_addr: _builtins.str = ...,
         listen_addr: _builtins.str = ...,
+        is_drill: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_addr", b"advertise_addr", "chunk", b"chunk", "listen_addr", b"listen_addr"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_addr", b"advertise_addr", "chunk", b"chunk", "is_drill", b"is_drill", "listen_addr", b"listen_addr"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -47,14 +47,20 @@ class FirstHost:
         return self._installer.connect(self.login)
 
     def use_context(self, cluster_id: str, node_id: str) -> None:
-        """Save the context with only this host, and make it current. It may list the hosts of an earlier swarm."""
+        """Save the context, and make it current."""
+        from swarmpy.client.contexts import ContextStore
+
+        self.save_context(cluster_id, node_id)
+        ContextStore(self._session.environ).use(self.context.name)
+
+    def save_context(self, cluster_id: str, node_id: str) -> None:
+        """Save the context with only this host. It may list the hosts of an earlier swarm."""
         from swarmpy.client.contexts import ContextStore
 
         store, name = ContextStore(self._session.environ), self.context.name
         store.save(self.context._replace(hosts=(self.login,)))
         store.record_cluster_id(name, cluster_id)
         store.record_node_id(name, self.login, node_id)
-        store.use(name)
 
     def report_firewall(self, spec: ClusterSpec, node_id: str) -> None:
         """Print the rules that the host needs or, if the swarm manages its firewall, wait until that is active."""

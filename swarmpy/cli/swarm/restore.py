@@ -29,7 +29,7 @@ _VOLUME_FLAGS: Final = (
 )
 FLAGS: Final = (
     *_VOLUME_FLAGS,
-    Flag("read-only", "", "Make no new backups, as in a drill while the original swarm is running"),
+    Flag("read-only", "", "Restore a copy for a drill: no new backups, no alert receivers, no change of context"),
     RECOVERY_KEY_FLAG,
     *CREDENTIAL_FLAGS,
     *DESTINATION_FLAGS,
@@ -46,16 +46,17 @@ def restore(session: Session, /, url: str, archives: Sequence[Path], **values: A
 
     URL and the credentials are those of `backup target add`. The command asks for the recovery key. Replicas with data
     wait until you have joined the other nodes and run `volume restore --lost`. For a file from `swarm snapshot save`,
-    use `swarm snapshot restore`.
+    use `swarm snapshot restore`. Exits with 1 if an image that a service needs could not be restored.
     """
     flags = FlagValues(values, FLAGS)
     at = parse_time_flag("at", text, session.now()) if (text := flags.text("at")) else 0.0
     if flags.enabled("volumes") == bool(url):
         raise usage_error("specify either the URL of a backup target or --volumes")
     if url:
-        with open_destination(session, flags, archives, "`swarmpy swarm restore`") as destination:
+        is_drill = flags.enabled("read-only")
+        with open_destination(session, flags, archives, "`swarmpy swarm restore`", is_drill=is_drill) as destination:
             _restore_state(session, destination, url.rstrip("/"), flags, at)
-        return 0
+            return destination.check_images()
     if archives or flags.any_except(flag.name for flag in _VOLUME_FLAGS):
         raise usage_error("--volumes takes only --at and --yes")
     from swarmpy.cli.volume.lost import restore_lost
@@ -84,25 +85,27 @@ def _restore_state(session: Session, destination: RestoreDestination, url: str, 
     async def work(client: Client) -> None:
         restored = await destination.restore(client, lambda: chunks)
         await _reopen_target(session, client, access, read_only=flags.enabled("read-only"))
-        await _print_next_steps(session, client, restored.node_id, at=flags.text("at") or "")
+        await _print_next_steps(session, client, restored.node_id, destination, at=flags.text("at") or "")
 
     destination.run(work)
 
 
-async def _print_next_steps(session: Session, client: Client, own_id: str, *, at: str) -> None:
-    joining = await client.cluster.join_tokens()
-    session.echo("\nNext, add any other nodes with `swarmpy node add`, or run one of these commands on each:\n")
+async def _print_next_steps(
+    session: Session, client: Client, own_id: str, destination: RestoreDestination, *, at: str
+) -> None:
+    prefix, joining = destination.command_prefix, await client.cluster.join_tokens()
+    session.echo(f"\nNext, add any other nodes with `{prefix} node add`, or run one of these commands on each:\n")
     for role, token in (("manager", joining.tokens.manager), ("worker", joining.tokens.worker)):
         session.echo(f"    {session.program_name} swarm join --token {token} {joining.addr}    # as a {role}")
     if labeled := [node for node in await client.nodes.list() if node.id != own_id and node.spec.labels]:
         session.echo("\nGive the new nodes the labels of those that they replace:\n")
         for node in labeled:
             options = shlex.join(f"--label-add={key}={value}" for key, value in sorted(node.spec.labels.items()))
-            session.echo(f"    {session.program_name} node update {options} NEW_NODE    # was {node.name}")
-    if any(one.service.spec.routes for one in await client.services.list()):
+            session.echo(f"    {prefix} node update {options} NEW_NODE    # was {node.name}")
+    if not destination.is_drill and any(one.service.spec.routes for one in await client.services.list()):
         session.echo("\nIf the servers have new addresses, change the DNS records of the hosts in `swarmpy route ls`.")
     options = f" --at {shlex.quote(at)}" if at else ""
-    session.echo(f"\nThen run `swarmpy volume restore --lost{options}`. Replicas with data wait for it.")
+    session.echo(f"\nThen run `{prefix} volume restore --lost{options}`. Replicas with data wait for it.")
 
 
 async def _reopen_target(session: Session, client: Client, access: TargetAccess, *, read_only: bool) -> None:

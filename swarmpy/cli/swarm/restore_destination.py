@@ -32,10 +32,16 @@ DESTINATION_FLAGS: Final = (
 
 
 class RestoreDestination:
-    """The node that the context or the state directory selects."""
+    """The node that the context or the state directory selects.
 
-    def __init__(self, session: Session, flags: FlagValues) -> None:
+    Attributes:
+        is_drill: the original swarm is still running, and the copy must not be taken for it.
+        command_prefix: the start of a command line that reaches the restored swarm.
+    """
+
+    def __init__(self, session: Session, flags: FlagValues, *, is_drill: bool = False) -> None:
         self._session, self._flags = session, flags
+        self.is_drill, self.command_prefix = is_drill, session.command_prefix
         self._advertise_addr = flags.text("advertise-addr") or ""
 
     def prepare(self, spec: ClusterSpec) -> None:
@@ -47,11 +53,27 @@ class RestoreDestination:
     async def restore(self, client: Client, chunks: Callable[[], Iterable[bytes]]) -> Recovered:
         """Restore a snapshot file, and print what was kept."""
         restored = await client.node.restore(
-            chunks, advertise_addr=self._advertise_addr, listen_addr=self._flags.text("listen-addr") or ""
+            chunks,
+            advertise_addr=self._advertise_addr,
+            listen_addr=self._flags.text("listen-addr") or "",
+            is_drill=self.is_drill,
         )
         self._announce(restored)
         print_recovery_notes(self._session, restored.kept)
+        if self.is_drill:
+            for receiver in await client.alerts.list():  # a node of release 0.5.0 or earlier has kept them
+                await client.alerts.remove(receiver.id)
+            self._session.echo("- not kept: alert receivers and heartbeat URLs; add them if this copy is to stay")
         return restored
+
+    def check_images(self) -> int:
+        """Wait for the restored swarm's images, print an error for each missing one, and return the exit status."""
+        from swarmpy.cli.swarm.restored_images import wait_for_images
+
+        errors = self.run(lambda client: wait_for_images(self._session, client))
+        for message in errors:
+            self._session.warn(f"Error: {message}")
+        return 1 if errors else 0
 
     def _announce(self, restored: Recovered) -> None:
         self._session.echo(
@@ -60,13 +82,15 @@ class RestoreDestination:
 
 
 class _NewHost(RestoreDestination):
-    """A server that gets swarmpy first. Once it is the manager, its context becomes the current one."""
+    """A server that gets swarmpy first. Once it is the manager, its context becomes current, except in a drill."""
 
-    def __init__(self, session: Session, flags: FlagValues, installer: Installer) -> None:
-        super().__init__(session, flags)
+    def __init__(self, session: Session, flags: FlagValues, installer: Installer, *, is_drill: bool) -> None:
+        super().__init__(session, flags, is_drill=is_drill)
         self._host = FirstHost(session, flags, installer, "advertise-addr", "listen-addr")
         self._spec: ClusterSpec | None = None
         self._node_id = ""
+        if is_drill:
+            self.command_prefix = session.with_options(context=self._host.context.name).command_prefix
 
     def prepare(self, spec: ClusterSpec) -> None:
         host = self._host.prepare(spec)
@@ -88,24 +112,28 @@ class _NewHost(RestoreDestination):
     def _announce(self, restored: Recovered) -> None:
         self._session.echo(f"Swarm restored: {self._host.login} ({restored.node_id}) is now its manager.")
         self._node_id = restored.node_id
+        if self.is_drill:
+            self._host.save_context(restored.cluster_id, restored.node_id)
+            self._session.echo(f"The current context is unchanged. Reach this copy with `{self.command_prefix}`.\n")
+            return
         self._host.use_context(restored.cluster_id, restored.node_id)
         self._session.echo(f'The current context is "{self._host.context.name}".\n')
 
 
 @contextmanager
 def open_destination(
-    session: Session, flags: FlagValues, archives: Sequence[Path], command: str
+    session: Session, flags: FlagValues, archives: Sequence[Path], command: str, *, is_drill: bool = False
 ) -> Iterator[RestoreDestination]:
     """Yield the destination that `DESTINATION_FLAGS` select. `command` is for error messages."""
     if flags.any("host"):
         with hosts.open_installer(session, archives) as installer:
-            yield (host := _NewHost(session, flags, installer))
+            yield (host := _NewHost(session, flags, installer, is_drill=is_drill))
             host.report_firewall()
         return
     if archives:
         raise usage_error("--archive needs --host")
     session.require_one_host(command, "name an empty server with --host")
-    yield RestoreDestination(session, flags)
+    yield RestoreDestination(session, flags, is_drill=is_drill)
 
 
 def print_recovery_notes(session: Session, messages: tuple[str, ...]) -> None:

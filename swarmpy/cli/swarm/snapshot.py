@@ -80,7 +80,7 @@ def inspect(session: Session, file: Path, as_json: bool) -> None:
 @archive_option
 @click.argument("file", type=_FILE, metavar="FILE")
 @click.pass_obj
-def restore(session: Session, /, file: Path, archives: Sequence[Path], **values: Any) -> None:
+def restore(session: Session, /, file: Path, archives: Sequence[Path], **values: Any) -> int:
     """Restore the swarm from FILE, with this node, or the one that --host installs, as its only manager.
 
     The node must not be part of a swarm. For a backup target, use `swarm restore`.
@@ -89,6 +89,7 @@ def restore(session: Session, /, file: Path, archives: Sequence[Path], **values:
     with open_destination(session, flags, archives, "`swarmpy swarm snapshot restore`") as destination:
         destination.prepare(_verify(file).header.cluster.spec)
         destination.run(lambda client: destination.restore(client, lambda: _read_chunks(file)))
+        return destination.check_images()
 
 
 def _verify(path: Path) -> VerifiedSnapshot:

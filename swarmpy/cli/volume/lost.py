@@ -41,8 +41,9 @@ def restore_lost(session: Session, *, at: float, yes: bool) -> int:
     nodes = () if errors else session.run(lambda client: client.nodes.list())
     if down := [one for one in nodes if one.state is NodeState.DOWN]:  # by ID, since names may be ambiguous
         managers = " ".join(one.id for one in down if one.manager is not None)
-        demote = f"swarmpy node demote {managers} && " if managers else ""
-        session.echo(f"\nTo remove the nodes that are down: {demote}swarmpy node rm {' '.join(one.id for one in down)}")
+        demote = f"{session.command_prefix} node demote {managers} && " if managers else ""
+        remove = f"{session.command_prefix} node rm {' '.join(one.id for one in down)}"
+        session.echo(f"\nTo remove the nodes that are down: {demote}{remove}")
     return 1 if errors else 0
 
 
@@ -72,7 +73,7 @@ class VolumeRecovery:
             if one.has_backups and not one.node_id:
                 self._volumes.setdefault(one.replica, []).append(one.source)
             elif not one.node_id:
-                abandon = f"`swarmpy service abandon-data {one.replica}`"
+                abandon = f"`{session.command_prefix} service abandon-data {one.replica}`"
                 self._errors.append(f"{one.source} has no backup: {abandon} starts without it")
 
     async def run(self) -> list[str]:

@@ -21,6 +21,7 @@ from swarmpy.manager.recovery.recover import recover
 from swarmpy.manager.recovery.source import RecoverySource, read_log
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import (
+    ALERT_RECEIVERS,
     BACKUP_TARGETS,
     CLUSTERS,
     CONFIGS,
@@ -31,6 +32,7 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
 )
 from swarmpy.model import features
+from swarmpy.model.alerts import AlertReceiver, ReceiverKind
 from swarmpy.model.backup_target import BackupTarget, Ownership
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config, ConfigSpec
@@ -237,6 +239,18 @@ def test_a_restored_worker_is_not_ready_until_it_connects(directory: Path, snaps
     run(directory, who=identity("n9"))
     worker = opened(directory)[0].state.rows(NODES).get("w1")
     assert (worker.status_text, worker.is_unconfirmed) == ("Unknown", True)
+
+
+@pytest.mark.parametrize(("is_drill", "receivers"), [(False, len(ReceiverKind)), (True, 0)])
+async def test_only_a_drill_starts_without_alert_receivers(directory: Path, is_drill: bool, receivers: int) -> None:
+    async with running_store() as store:
+        await fill(store)
+        for kind in ReceiverKind:
+            await put(store, ALERT_RECEIVERS, AlertReceiver(id=kind.name, name=kind.name, kind=kind, sealed_url=b"x"))
+        write_atomic(directory / STATE_FILE, b"".join([piece async for piece in save_snapshot(store, 6, NOW_S)]))
+    give(directory, msgspec.structs.replace(RESTORE, is_drill=is_drill))
+    run(directory, who=identity("n9"))
+    assert len(opened(directory)[0].state.rows(ALERT_RECEIVERS)) == receivers
 
 
 async def test_a_restored_swarm_repeats_no_transfer(directory: Path) -> None:

@@ -1,0 +1,81 @@
+"""The last step of a restore: waits until the swarm has the images that its services need, and reports the others."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.cli.session import Session
+from swarmpy.clock import SystemClock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.states import NodeState
+from swarmpy.model.swarm_image import SwarmImageStatus
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+POLL_INTERVAL_S: Final = 0.25
+IDLE_TIMEOUT_S: Final = 60.0
+"""How long to wait in total while no image is being copied, in addition to `DOWN_AFTER_HEARTBEATS`."""
+DOWN_AFTER_HEARTBEATS: Final = 15
+"""An image is restored only once its former holders are marked down, which can take this many heartbeat periods."""
+
+
+async def wait_for_images(session: Session, client: Client) -> list[str]:
+    """Return an error message for each needed image that has come back neither from a backup nor with its holder."""
+    missing, is_copying = await _missing_images(client)
+    if not missing:
+        return []
+    session.echo("\nWaiting for the swarm's images...")
+    clock, spec = session.clock or SystemClock(), (await client.cluster.get()).cluster.spec
+    remaining_s = IDLE_TIMEOUT_S + DOWN_AFTER_HEARTBEATS * spec.heartbeat_period_s
+    attempts = _RestoreAttempts()
+    with session.if_interrupted("The swarm is restored, and keeps fetching its images: see `image ls --swarm`."):
+        while remaining_s > 0 and not attempts.have_all_failed(missing):
+            await clock.sleep(POLL_INTERVAL_S)
+            remaining_s -= 0 if is_copying else POLL_INTERVAL_S
+            missing, is_copying = await _missing_images(client)
+    if not missing:
+        session.echo("The images of all services are back.")
+    return [_describe(status) for status in missing]
+
+
+async def _missing_images(client: Client) -> tuple[list[SwarmImageStatus], bool]:
+    """Return the needed images that no connected node holds, and whether any image is being copied."""
+    try:
+        statuses = await client.swarm_images.list()
+    except SwarmError as error:
+        if error.code is Code.NOT_SUPPORTED:  # a release without swarm images
+            return [], False
+        raise
+    connected = {node.id for node in await client.nodes.list() if node.state is NodeState.READY}
+    missing = [one for one in statuses if (one.users or one.earlier_users) and connected.isdisjoint(one.image.holders)]
+    return missing, any(one.image.new_holder for one in statuses)
+
+
+class _RestoreAttempts:
+    """Recognizes a failed attempt that began during the wait, after the image's holders were marked down.
+
+    An earlier `problem` proves nothing: it may be from the snapshot, from the target's outdated credentials, or from a
+    copy that did not try the backups yet.
+    """
+
+    def __init__(self) -> None:
+        self._first_idle_versions: dict[str, int] = {}
+
+    def have_all_failed(self, missing: Sequence[SwarmImageStatus]) -> bool:
+        idle = [one.image for one in missing if not one.ready_holders and not one.image.new_holder]
+        for image in idle:
+            self._first_idle_versions.setdefault(image.id, image.version)
+        failed = [image for image in idle if image.problem and image.version > self._first_idle_versions[image.id]]
+        return len(failed) == len(missing)
+
+
+def _describe(status: SwarmImageStatus) -> str:
+    effect = "start" if status.users else "roll back"
+    cause = status.image.problem or "no node that holds it has connected, and none has fetched it from a backup"
+    return (
+        f"the swarm was restored without the image {status.image.id}, so "
+        f"{', '.join(status.users or status.earlier_users)} cannot {effect} ({cause}): bring back a node that holds "
+        "it, or upload it again with `stack deploy --build` or `image push --swarm`"
+    )
