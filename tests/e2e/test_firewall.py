@@ -45,6 +45,15 @@ def connect(site, server, port):
     return open_in(site.network.locate(LAPTOP).netns, lambda: socket.create_connection((server.address, port), 10))
 
 
+def is_dropped(site, server, port):
+    """Return whether a connection from the third server, which is not a node, gets no response."""
+    try:
+        open_in(site.network.locate(3).netns, lambda: socket.create_connection((server.address, port), 0.3)).close()
+    except TimeoutError:
+        return True
+    return False
+
+
 def restart_data_plane(server):
     pid_file = server.path("/var/lib/swarmpy/run/dataplane.pid")
     before = pid_file.read_text()
@@ -80,13 +89,15 @@ def test_ufw_follows_the_swarm_and_spares_other_rules(site):
             assert connection.makefile("rb").read().endswith(b"kept")
     assert "allow 7000/tcp comment 'swarmpy'" in ufw_rules(first)
     assert ufw_rules(second) == own_rules | swarm_rules
-    with pytest.raises(TimeoutError):  # the kernel forwards the port only for the source in the user's rule
-        open_in(site.network.locate(3).netns, lambda: socket.create_connection((second.address, 7000), 0.3))
+    assert is_dropped(site, second, 7000)  # the kernel forwards the port only for the source in the user's rule
+    assert is_dropped(site, first, 7001)
 
-    with pytest.raises(TimeoutError):
-        open_in(site.network.locate(3).netns, lambda: socket.create_connection((first.address, 7001), 0.3))
-
+    blocking_until(lambda: not is_dropped(site, first, 7000), what="the port is open to everyone")
+    as_root(first, f"ufw deny from {site.network.address(3)} to any port 7000 proto tcp; ufw deny from 2001:db8::9")
     site.cli("node", "demote", "server2")
+    blocking_until(lambda: "7000/tcp (v6)" in as_root(first, "ufw status").rpartition("DENY")[2], what="the rule moved")
+    blocking_until(lambda: is_dropped(site, first, 7000), what="the address is blocked")
+    connect(site, first, 7000).close()
     blocking_until(lambda: len(ufw_rules(second)) == 3, what="the manager's ports are closed")
     site.cli("node", "uninstall", second.login)
     assert (ufw_rules(second), "Status: active" in as_root(second, "ufw status")) == (own_rules, True)

@@ -146,7 +146,7 @@ class FirewallController:
         if settings.is_manager and settings.user_port:
             clients.add(PortRule.for_port("tcp", settings.user_port))
         published = {rule for ports in self._service_ports.values() for rule in plan.ingress_rules(ports)}
-        published.update(PortRule.for_port("tcp", port) for port in self._route_ports())
+        routes = frozenset(PortRule.for_port("tcp", port) for port in self._route_ports())
         nodes = plan.node_rules(settings, self._control_port(), self._mesh, self._peers.values())
         private = plan.private_ports(task_ports, settings.data_path_port)
-        return NeededRules(nodes, frozenset(clients), frozenset(published), private)
+        return NeededRules(nodes, frozenset(clients), routes | published, private, routes)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Sequence
 from ipaddress import IPv6Address, ip_address
 from pathlib import Path
@@ -13,9 +14,10 @@ from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model.firewall import PortRule
-from swarmpy.worker.firewall.plan import HostListener
+from swarmpy.worker.firewall.plan import SSH_SERVER, HostListener
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.listening_ports import socket_holders, tcp_listeners, udp_listeners
+from swarmpy.worker.machine.ufw import run_program
 
 _FIRST_EPHEMERAL_PORT: Final = 32768
 _VPN_SERVERS: Final = ("boringtun", "openvpn", "tailscaled", "wireguard")
@@ -49,6 +51,8 @@ class FirewallHost:
             pids = holders.get(one.inode, [])
             processes = _describe(pids)
             program = processes[-1][0] if processes else "kernel"
+            if (program, protocol) == ("systemd", "tcp") and one.port in _ssh_socket_ports():
+                program = SSH_SERVER
             is_ephemeral = protocol == "udp" and one.port >= _FIRST_EPHEMERAL_PORT
             is_client = is_ephemeral and processes and not program.startswith(_VPN_SERVERS)
             if one.inode in still_open and not is_client:
@@ -106,6 +110,12 @@ class FirewallHost:
                 rules.create_chain()
                 rules.ensure()
             accept_translated(sock, self._key)
+
+
+def _ssh_socket_ports() -> set[int]:
+    """Return the ports on which systemd listens for sshd. On Ubuntu, sshd only starts at the first connection."""
+    output = run_program("systemctl", "show", "--property=Listen", "ssh.socket", "sshd.socket")
+    return {int(port) for port in re.findall(r":(\d+) \(Stream\)", output)}
 
 
 def _is_loopback(text: str) -> bool:

@@ -2,6 +2,13 @@
 
 The comment of a ufw rule names its owner. The node adds and deletes those with `OWN_COMMENT`. It adds those that start
 with `KEPT_COMMENT` for other programs, and never deletes them. All others are the user's.
+
+ufw applies the first rule that matches, and appends new ones. The user's rules affect the node's `allow 443/tcp` so:
+
+    allow from A to any port 443    restricts the port to A: the node deletes its rule
+    deny 443                        closes the port: the node deletes its rule
+    deny from A [to any port 443]   blocks only A: the node keeps its rule, and moves it behind this one
+    allow from A                    says nothing about the port, with or without `port 1:65535`
 """
 
 from __future__ import annotations
@@ -20,6 +27,7 @@ OWN_COMMENT: Final = "swarmpy"
 KEPT_COMMENT: Final = "kept open for "
 SSH_SERVER: Final = "sshd"
 _DEFAULT_SSH_PORT: Final = 22
+_ALL_PORTS: Final = (1, 65535)
 _CLIENT_PORTS: Final = frozenset({("udp", 68), ("udp", 546), ("udp", 5353), ("udp", 5355), ("tcp", 5355)})
 """The sockets of DHCP, mDNS and LLMNR, which a stock system has without serving anything."""
 
@@ -43,16 +51,18 @@ class NeededRules(NamedTuple):
 
     Attributes:
         nodes: for the other nodes.
-        clients: for clients. The user's rules for the same port take their place.
+        clients: for clients. The user's rules take their place if they restrict or close the port.
         published: the same, for the ports of the load balancer and HAProxy. They stay closed while another program has
             the port, since the rule would expose that program.
         private: not rules, but the ports of tunnels and tasks, which are never opened to all sources.
+        routes: those of `published` that are HAProxy's.
     """
 
     nodes: frozenset[PortRule] = frozenset()
     clients: frozenset[PortRule] = frozenset()
     published: frozenset[PortRule] = frozenset()
     private: frozenset[PortRule] = frozenset()
+    routes: frozenset[PortRule] = frozenset()
 
 
 def node_rules(
@@ -120,20 +130,76 @@ def _as_port_rule(rule: UfwRule) -> PortRule | None:
 def allowed_rules(needed: NeededRules, existing: Sequence[UfwRule]) -> set[PortRule]:
     """Return the needed rules that leave the user's rules as they are, in wording and in effect."""
     others = [rule for rule in existing if rule.comment != OWN_COMMENT]
-    for_clients = {rule for rule in needed.clients | needed.published if not _is_named(others, rule)}
+    for_clients = {rule for rule in needed.clients | needed.published if not _is_decided(others, rule)}
     # ufw would replace a rule that differs only in its action or comment.
     return (for_clients | needed.nodes) - {_as_port_rule(rule) for rule in others}
 
 
-def _is_named(rules: Iterable[UfwRule], port: PortRule) -> bool:
-    return any(rule.ports and rule.may_match(port.protocol, port.first) for rule in rules)
+def _names(rule: UfwRule, port: PortRule) -> bool:
+    trusts_source = _ALL_PORTS in rule.ports and not rule.denies
+    return bool(rule.ports) and not trusts_source and rule.may_match(port.protocol, port.first)
+
+
+def _is_decided(rules: Iterable[UfwRule], port: PortRule) -> bool:
+    """Return whether the rules say who may use a port. A rule that blocks some clients does not."""
+    return any(_names(rule, port) and (rule.is_for_all_clients or not rule.denies) for rule in rules)
+
+
+def shadowing_rules(existing: Sequence[UfwRule]) -> dict[PortRule, bool]:
+    """Return the node's rules that admit clients whom a later rule blocks, each with whether it can move to the end.
+
+    It cannot if that would put it behind a catch-all such as `deny in on eth0`, which would close its port.
+    """
+    shadowing, before_catch_all = set(), set()
+    for position, own in enumerate(existing):
+        if own.comment != OWN_COMMENT or (port := _as_port_rule(own)) is None:
+            continue
+        for later in existing[position + 1 :]:
+            if later.denies and later.is_ipv6 == own.is_ipv6 and later.protocol in ("", port.protocol):
+                if not (later.source or later.ports):
+                    before_catch_all.add(port)
+                elif not later.ports or any(first <= port.last and port.first <= last for first, last in later.ports):
+                    shadowing.add(port)
+    return {port: port not in before_catch_all for port in sorted(shadowing)}
+
+
+def _is_closed(port: PortRule, existing: Sequence[UfwRule]) -> bool:
+    """Return whether the user's rules deny a port to everyone, or restrict it only as a part of a range."""
+    for rule in existing:
+        if rule.may_match(port.protocol, port.first):
+            if rule.is_for_all_clients:
+                return rule.denies
+            if not rule.denies and (port.first, port.first) in rule.ports:
+                return False
+    return _is_decided(existing, port)
+
+
+def conflicts(needed: NeededRules, container_ports: Iterable[PortRule], existing: Sequence[UfwRule]) -> Iterator[str]:
+    """Yield the conflicts between the user's rules and the swarm's ports that an update leaves, with their fixes."""
+    if closed := [f"{port.first}/tcp" for port in sorted(needed.routes) if _is_closed(port, existing)]:
+        yield (
+            f"your ufw rules close {' and '.join(closed)}, so clients cannot reach the routes: delete the rule that "
+            "`ufw status numbered` shows, or allow your clients with `ufw prepend allow from ADDRESS to any port PORT`"
+        )
+    if bypassed := restricted_ports(container_ports, existing):
+        yield (
+            f"a container bypasses your ufw rules for {bypassed[0].first}/{bypassed[0].protocol}, which is open to "
+            "everyone: publish that port from a service without `mode: host`, or on a private address"
+        )
+    if stuck := [
+        port for port, can_move in shadowing_rules(existing).items() if not (can_move or port in needed.nodes)
+    ]:
+        yield (
+            f"one of your deny rules has no effect on {stuck[0].ports(':')}/{stuck[0].protocol}, because it follows "
+            "the swarm's rule: delete it, and add it again with `ufw prepend`"
+        )
 
 
 def restricted_ports(ports: Iterable[PortRule], existing: Sequence[UfwRule]) -> list[PortRule]:
     """Return the ports for which the user has rules that are meant to keep some clients out."""
 
     def is_restricted(port: PortRule) -> bool:
-        rules = [rule for rule in existing if rule.comment != OWN_COMMENT and _is_named([rule], port)]
+        rules = [rule for rule in existing if rule.comment != OWN_COMMENT and _names(rule, port)]
         is_for_some = bool(rules) and all(rule.source or rule.is_narrowed for rule in rules)
         return is_for_some or any(not rule.action.startswith("allow") for rule in rules)
 
@@ -176,7 +242,7 @@ def ports_to_keep(
     for one in sorted(listeners):
         rule = PortRule.for_port(one.protocol, one.port)
         is_swarms = one.is_own or any(_covers(own, rule) for own in swarm_ports)
-        if not (is_swarms or (one.protocol, one.port) in _CLIENT_PORTS or _is_named(others, rule)):
+        if not (is_swarms or (one.protocol, one.port) in _CLIENT_PORTS or _is_decided(others, rule)):
             kept[rule] = one.program
     # Even if the user has a rule for the port: that may be for another source than today's login.
     unruled = ssh_rules(listeners) - {_as_port_rule(rule) for rule in others}
@@ -198,7 +264,7 @@ def new_ssh_rules(listeners: Iterable[HostListener], existing: Sequence[UfwRule]
     if not any(rule.comment == KEPT_COMMENT + SSH_SERVER for rule in existing):
         return set()
     listening = [one for one in listeners if one.program == SSH_SERVER]
-    return {rule for rule in ssh_rules(listening) if listening and not _is_named(existing, rule)}
+    return {rule for rule in ssh_rules(listening) if listening and not _is_decided(existing, rule)}
 
 
 def kept_ports(existing: Iterable[UfwRule]) -> tuple[str, ...]:
@@ -215,7 +281,7 @@ def lockout_risk(settings: Mapping[str, str], existing: Iterable[UfwRule], ssh: 
     if settings.get("IPV6") != "yes":
         return "it blocks IPv6"
     for rule in existing:
-        for port in ssh if rule.action.startswith(("deny", "reject")) else ():
+        for port in ssh if rule.denies else ():
             if rule.may_match(port.protocol, port.first):
                 return f"one of its rules denies SSH on port {port.first}"
     return ""

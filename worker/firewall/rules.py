@@ -65,12 +65,10 @@ class NodeUfwRules:
         if not was_active:
             await self._mark(_ENABLED)
         await self._follow_ssh()
-        if bypassed := plan.restricted_ports(await asyncio.to_thread(self._host.container_ports), existing):
-            raise precondition(
-                f"a container bypasses your ufw rules for {bypassed[0].first}/{bypassed[0].protocol}, which is open to "
-                "everyone: publish that port from a service without `mode: host`, or on a private address"
-            )
-        return FirewallReport(kept_open=plan.kept_ports(await asyncio.to_thread(self._ufw.rules)))
+        container_ports, updated = await asyncio.to_thread(lambda: (self._host.container_ports(), self._ufw.rules()))
+        if conflicts := "; ".join(plan.conflicts(needed, container_ports, updated)):
+            raise precondition(conflicts)
+        return FirewallReport(kept_open=plan.kept_ports(updated))
 
     async def open_early(self, rule: PortRule) -> None:
         """Add one rule before the node has a session. A failure is logged, and the first `apply` reports its cause."""
@@ -107,6 +105,14 @@ class NodeUfwRules:
         for_clients = plan.merge_ranges(wanted - needed.nodes)
         await self._change(("allow",), for_clients - present)
         await self._change(("delete", "allow"), present - for_clients - (wanted & needed.nodes))
+        for rule, can_move in plan.shadowing_rules(existing).items():
+            if can_move and rule in for_clients:  # a block of a wide range must not cut off other nodes
+                await run_to_completion(self._move_to_end(rule))
+
+    async def _move_to_end(self, rule: PortRule) -> None:
+        """ufw holds no rule twice, so the port is closed between the commands. New clients retransmit meanwhile."""
+        await self._change(("delete", "allow"), [rule])
+        await self._change(("allow",), [rule])
 
     async def _enable(self, needed: NeededRules, existing: Sequence[UfwRule], settings: dict[str, str]) -> None:
         listeners = await asyncio.to_thread(self._host.listeners)

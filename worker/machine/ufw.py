@@ -34,6 +34,15 @@ class UfwRule(NamedTuple):
     destination: str = ""
     is_narrowed: bool = False
     comment: str = ""
+    is_ipv6: bool = False
+
+    @property
+    def denies(self) -> bool:
+        return self.action.startswith(("deny", "reject"))
+
+    @property
+    def is_for_all_clients(self) -> bool:
+        return not (self.source or self.destination or self.is_narrowed)
 
     def may_match(self, protocol: str, port: int) -> bool:
         has_port = not self.ports or any(first <= port <= last for first, last in self.ports)
@@ -55,7 +64,8 @@ def parse_rules(text: str) -> list[UfwRule]:
             if direction.startswith("in") and not action.startswith("route:"):
                 ranges = tuple((int(one.split(":")[0]), int(one.split(":")[-1])) for one in ports.split(",") if one)
                 is_narrowed, comment = bool(source_ports) or direction != "in", _decode(comment)
-                rules.append(UfwRule(action, protocol, ranges, source, destination, is_narrowed, comment))
+                is_ipv6 = ":" in matches[2]
+                rules.append(UfwRule(action, protocol, ranges, source, destination, is_narrowed, comment, is_ipv6))
     return rules
 
 
@@ -115,7 +125,7 @@ class Ufw:
 
 
 def run_program(name: str, *arguments: str) -> str:
-    """Run ufw or iptables, and return its output. Raises FAILED_PRECONDITION if that fails."""
+    """Run a system program such as ufw, and return its output. Raises FAILED_PRECONDITION if that fails."""
     command = " ".join((name, *arguments))
     try:
         done = subprocess.run(

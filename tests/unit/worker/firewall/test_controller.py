@@ -186,6 +186,58 @@ async def test_the_users_rules_and_other_programs_ports_are_not_widened(tmp_path
 
 
 @pytest.mark.parametrize(
+    ("rule", "has_own_rule", "is_reported"),
+    [
+        (user_rule("deny", 443, "203.0.113.9"), True, False),
+        (user_rule("reject_log", 443, "203.0.113.0/24"), True, False),
+        (UfwRule("deny", "tcp", ((443, 443),), destination="192.0.2.1"), True, False),
+        (UfwRule("allow", "tcp", ((1, 65535),), "10.0.0.0/8"), True, False),
+        (UfwRule("allow", "tcp", ((80, 80), (443, 443)), "192.0.2.0/24"), False, False),  # only for a proxy
+        (UfwRule("allow", "tcp", ((1, 1024),)), False, False),
+        (user_rule("limit", 443), False, False),
+        (UfwRule("allow", "tcp", ((1, 1024),), "10.0.0.0/8"), False, True),
+        (user_rule("deny", 443), False, True),
+        (UfwRule("deny"), True, True),
+    ],
+)
+async def test_a_route_port_is_open_restricted_or_reported(tmp_path: Path, rule, has_own_rule, is_reported) -> None:
+    async with running(tmp_path) as host:
+        host.ufw.config["ENABLED"], host.ufw.users, host.route_ports = "yes", [rule], (443,)
+        assert ("443/tcp" in await host.sync()) == has_own_rule
+        assert host.problem.startswith("your ufw rules close 443/tcp") if is_reported else not host.problem
+
+
+@pytest.mark.parametrize("block", [user_rule("deny", 7001, "203.0.113.9"), UfwRule("reject", source="203.0.113.9")])
+async def test_the_nodes_rule_moves_behind_a_block_but_not_behind_a_catch_all(tmp_path: Path, block) -> None:
+    async with running(tmp_path) as host:
+        ports = service(ServicePort(1, 7000), ServicePort(2, 7001))
+        await host.sync(services=ports)
+        host.ufw.added["block"] = block
+        await host.sync(services=ports)
+        assert (list(host.ufw.added), host.problem) == (["4788/udp", SSH, "block", "7000:7001/tcp"], "")
+        host.ufw.added |= {"second block": block, "catch-all": UfwRule("deny", is_narrowed=True)}
+        await host.sync(services=ports)
+        assert list(host.ufw.added)[-3:] == ["7000:7001/tcp", "second block", "catch-all"]
+        assert "ufw prepend" in host.problem
+
+
+def test_the_order_of_rules_counts_within_an_ip_version() -> None:
+    port, own = PortRule.for_port("tcp", 443), user_rule("allow", 443)._replace(comment=plan.OWN_COMMENT)
+    own6, block = own._replace(is_ipv6=True), user_rule("deny", 443, "2001:db8::9")._replace(is_ipv6=True)
+    assert plan.shadowing_rules([own, own6, block]) == {port: True}
+    assert plan.shadowing_rules([own, block, own6]) == {}
+
+
+async def test_blocking_one_address_closes_no_other_programs_port(tmp_path: Path) -> None:
+    async with running(tmp_path) as host:
+        host.ports |= {HostListener("tcp", 25, "exim")}
+        host.ufw.users = [user_rule("deny", port, "203.0.113.9") for port in (25, 2223)]
+        assert "25/tcp: kept open for exim" in await host.sync()
+        host.ports |= {HostListener("tcp", 2223, "sshd")}
+        assert "2223/tcp: kept open for sshd" in await host.sync()
+
+
+@pytest.mark.parametrize(
     ("rules", "is_reported"),
     [
         ([user_rule("deny", 9200)], True),
@@ -271,6 +323,17 @@ def test_a_closed_socket_is_not_the_kernels_and_a_vpns_is_not_a_clients(monkeypa
     assert found == {HostListener("udp", 51820, "wireguard-go"), HostListener("udp", 51821, "kernel")}
 
 
+def test_the_ports_that_systemd_holds_for_sshd_are_sshds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    write_script(tmp_path / "systemctl", "echo 'Listen=[::]:2222 (Stream)'; echo 'Listen=0.0.0.0:2222 (Stream)'")
+    monkeypatch.setattr(host_module, "tcp_listeners", lambda: [Listener("::", 2222, 1), Listener("::", 9090, 2)])
+    monkeypatch.setattr(host_module, "udp_listeners", list)
+    monkeypatch.setattr(host_module, "socket_holders", lambda inodes: dict.fromkeys(inodes, (1,)))
+    monkeypatch.setattr(host_module, "_describe", lambda _: [("systemd", "/sbin/init")])
+    found = FirewallHost(SimpleNamespace(is_on_mesh=False, state_dir="/state"), "key").listeners()
+    assert found == {HostListener("tcp", 2222, "sshd"), HostListener("tcp", 9090, "systemd")}
+
+
 def test_the_port_that_a_task_was_assigned_is_not_another_programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host_module, "tcp_listeners", lambda: [Listener("0.0.0.0", 20600, 1), Listener("::", 27017, 2)])
     monkeypatch.setattr(host_module, "udp_listeners", list)
@@ -292,5 +355,5 @@ def test_only_incoming_rules_are_read_from_ufws_file() -> None:
     )
     assert parse_rules("*filter\n" + "".join(f"### tuple ### {line}\n" for line in lines)) == [
         UfwRule("limit", "tcp", ((22, 22),), "192.0.2.0/24"),
-        UfwRule("allow_log", "udp", ((53, 53), (60, 70)), is_narrowed=True, comment="hi"),
+        UfwRule("allow_log", "udp", ((53, 53), (60, 70)), is_narrowed=True, comment="hi", is_ipv6=True),
     ]
