@@ -16,7 +16,8 @@ from swarmpy.worker.executor.process_tree import signal_tree
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]
 
 INIT = """
-import ctypes, os, subprocess, sys
+import ctypes, os, signal, subprocess, sys
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # as in a task, even if the tests run under nohup
 ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)  # PR_SET_CHILD_SUBREAPER
 command = subprocess.Popen(sys.argv[1:], start_new_session=True, stdout=sys.stderr)
 print(command.pid, flush=True)

@@ -8,6 +8,7 @@ import os
 import resource
 import select
 import signal
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,7 @@ from scripts.cluster.processes import is_running
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.worker.taskhost.client import ExecRequest, StartRequest, TaskExit, TaskHostClient, socket_path
-from tests.support.node_process import MARK, NodeProcess
+from tests.support.node_process import MARK, TIMEOUT_S, NodeProcess
 
 pytestmark = pytest.mark.e2e
 
@@ -96,6 +97,25 @@ def test_a_task_starts_with_default_signals_and_limits(node: NodeProcess) -> Non
     settable = sum(1 << (number - 1) for number in signal.valid_signals())
     assert [int(mask, 16) & settable for mask in said[1:4:2]] == [0, 0]
     assert int(said[-1]) == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+def test_signals_that_swarmpyd_inherits_as_ignored_or_blocked_do_not_reach_its_children() -> None:
+    def masks(pid: int) -> list[int]:
+        fields = dict(line.split(b":", 1) for line in proc.read(pid, "status").splitlines())
+        settable = sum(1 << (number - 1) for number in signal.valid_signals())
+        return [int(fields[name], 16) & settable for name in (b"SigBlk", b"SigIgn")]
+
+    with NodeProcess() as node:
+        command = ["env", "--ignore-signal=HUP,INT,QUIT", "--block-signal=TERM,CHLD,USR1", *node.command()]
+        with subprocess.Popen(command, env=node.environment | {"SWARMPY_PRELOADED": ""}) as daemon:
+            try:
+                blocking_until(lambda: node.is_responding(daemon.pid), what="swarmpyd responds")
+                daemon.send_signal(signal.SIGHUP)
+                assert masks(node.run_task("task", "exec sleep 1000")) == masks(node.pid("worker")) == [0, 0]
+                daemon.terminate()
+                assert daemon.wait(TIMEOUT_S) == 0
+            finally:
+                daemon.kill()
 
 
 @pytest.mark.needs("root")

@@ -89,15 +89,18 @@ class NodeProcess:
         with (self.directory / "log").open("ab") as log, Path(os.devnull).open("r+b") as null:
             streams = (null.fileno(), null.fileno(), log.fileno())
             self.daemon = ForkedProcess(self.command(), self.environment, streams)
-        blocking_until(self._is_responding, what="swarmpyd answers")
+        blocking_until(self._has_started, what="swarmpyd answers")
         return self
 
-    def _is_responding(self) -> bool:
+    def _has_started(self) -> bool:
         assert self.daemon is not None
         assert self.daemon.poll() is None, (self.directory / "log").read_text()
+        return self.is_responding(self.daemon.pid)
+
+    def is_responding(self, supervisor_pid: int) -> bool:
         try:
             with self.supervisor() as client:
-                if client.status()["pid"] != self.daemon.pid:
+                if client.status()["pid"] != supervisor_pid:
                     return False
             with self.taskhost() as lines:
                 return bool(lines.call(op="list")["ok"])
