@@ -37,18 +37,23 @@ jobs:
     needs: wheel
     strategy:
       matrix:
-        # The compiled load balancer needs the builder's glibc, and the oldest supported servers have 2.34.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    container:
+      # The compiled load balancer needs the builder's glibc. This image has 2.34, like the oldest supported servers.
+      image: almalinux:9
+      options: --init  # the archive's tests leave orphans to reap
     timeout-minutes: 45
     steps:
+      - run: dnf install --assumeyes binutils diffutils findutils gcc git-core gzip make npm python3.12 tar util-linux
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.13"
-      - run: make archive PYTHON=python3.13
+      - name: Build as an ordinary user, since a container's root lacks the capabilities that a node expects of root
+        run: |
+          useradd --create-home builder
+          chown -R builder: .
+          runuser -u builder -- make archive PYTHON=python3.12
       - uses: actions/upload-artifact@v4
         with:
           name: archive-${{ matrix.runner }}
