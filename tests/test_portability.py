@@ -9,18 +9,23 @@ import ast
 import functools
 import importlib.util
 import re
+import subprocess
+import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from packaging.requirements import Requirement
 
 from tests.support.needs import ROOT
 
 STUBS = Path(importlib.util.find_spec("mypy").origin).with_name("typeshed") / "stdlib"
 ENTRY_PACKAGES = ("cli", "client", "dashboard")
 LINUX_PATH = re.compile(r"/(proc|sys)/\S*")
-LINUX_LIBRARIES = {"ctypes"}
+DEPENDENCIES = list(map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]))
+LINUX_LIBRARIES = {"ctypes", *(one.name for one in DEPENDENCIES if str(one.marker) == 'sys_platform == "linux"')}
 
 ALLOWED = {
     "client/starting.py": {"/proc/"},  # looks for a swarmpyd on this machine, and finds none
@@ -67,9 +72,10 @@ def uses_of_linux(tree: ast.Module) -> set[str]:
             found |= {f"{module}.{name}" for name in linux_only_names(module) & {node.attr}}
         elif isinstance(node, ast.ImportFrom) and node.module:
             found |= {f"{node.module}.{one.name}" for one in node.names if one.name in linux_only_names(node.module)}
+            found |= LINUX_LIBRARIES & {node.module.partition(".")[0]}
         elif isinstance(node, ast.Constant) and isinstance(node.value, str) and LINUX_PATH.fullmatch(node.value):
             found.add(node.value)
-    return found | (LINUX_LIBRARIES & set(modules.values()))
+    return found | (LINUX_LIBRARIES & {module.partition(".")[0] for module in modules.values()})
 
 
 def without_functions(tree: ast.Module) -> ast.Module:
@@ -107,8 +113,16 @@ def test_remote_clients_reach_nothing_that_needs_linux() -> None:
         ("import socket\nsocket.TCP_KEEPIDLE, socket.TCP_KEEPCNT", {"socket.TCP_KEEPIDLE"}),
         ("import select as s\ndef f(): s.epoll()", {"select.epoll"}),
         ("from os import pipe, pipe2", {"os.pipe2"}),
+        ("import uvloop.loop\nfrom acme.client import ClientV2", {"uvloop", "acme"}),
         ("open(f'/proc/{pid}')", {"/proc/"}),
     ],
 )
 def test_uses_of_linux_are_found(source: str, uses: set[str]) -> None:
     assert uses_of_linux(ast.parse(source)) == uses
+
+
+def test_the_cli_points_windows_users_to_wsl() -> None:
+    program = "import sys; from swarmpy.cli.start import main; sys.platform = 'win32'; main()"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+    assert "wsl --install" in done.stderr

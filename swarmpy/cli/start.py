@@ -13,6 +13,8 @@ GC_THRESHOLD: Final = 100_000
 
 def main() -> None:
     """Run the command line of this process."""
+    if sys.platform == "win32":
+        sys.exit("Error: on Windows, swarmpy runs only in WSL: run `wsl --install`, and install swarmpy there")
     gc.set_threshold(GC_THRESHOLD)
     if sys.platform != "linux":
         # There, `subprocess` starts ssh by fork rather than vfork, and gRPC's fork handlers would log a message.
