@@ -89,7 +89,8 @@ def _describe(value: Any) -> Entries:
     """Return the entries of a value, each named by what follows the value's own name."""
     if isinstance(value, type):
         return _describe_class(value) if value.__module__.startswith("swarmpy.") else [("", [])]
-    if inspect.isroutine(value) and str(getattr(value, "__module__", "")).startswith("swarmpy."):
+    is_function = inspect.isroutine(value) and callable(value)  # a `cached_property` counts as a routine too
+    if is_function and str(getattr(value, "__module__", "")).startswith("swarmpy."):
         return [(" (async)" if inspect.iscoroutinefunction(value) else "", _parameters(value))]
     return [("", [])]
 

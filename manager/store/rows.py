@@ -112,8 +112,8 @@ class TableRows(Generic[T]):
     def copy(self) -> dict[str, T]:
         """Return a shallow copy of the rows by id.
 
-        It is a dict rather than a list because Python does not track a dict of untracked objects for garbage
-        collection.
+        It is a dict rather than a list because Python up to 3.13 does not track a dict of untracked objects for
+        garbage collection.
         """
         return self._rows.copy()
 

@@ -15,7 +15,7 @@ import pytest
 
 from scripts.cluster import ROOT, Cluster, Node, until
 from scripts.cluster.node import STOP_TIMEOUT_S
-from scripts.cluster.release import RELEASES, export_sources
+from scripts.cluster.release import RELEASES, backport_syscalls, export_sources
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
@@ -78,6 +78,7 @@ def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not directory.exists():
         directory.mkdir()
         export_sources(RELEASES[level], directory, "swarmpy", "manager", "worker")
+        backport_syscalls(directory)
     return directory
 
 

@@ -53,7 +53,8 @@ def write_certificates(directory: Path, ip: str = "127.0.0.1") -> None:
     request = ("openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256")
     for options in (
         "-subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign",
-        f"-subj /CN=s3 -keyout private.key -out public.crt -CAkey ca.key -CA ca.crt -addext subjectAltName=IP:{ip}",
+        f"-subj /CN=s3 -keyout private.key -out public.crt -CAkey ca.key -CA ca.crt -addext subjectAltName=IP:{ip}"
+        " -addext basicConstraints=critical,CA:FALSE",  # the default is a CA, which strict verification refuses
     ):
         subprocess.run([*request, *options.split()], cwd=certificates, check=True, capture_output=True)
 

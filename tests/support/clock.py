@@ -127,6 +127,10 @@ class IdleAwareLoop(asyncio.SelectorEventLoop):
 
     def run_in_executor(self, executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         call = super().run_in_executor(executor, func, *args)
+        if call.done():
+            # Since Python 3.13, a quick thread can finish the call this early. Awaiting it would then not yield, and
+            # the order of a test's tasks would depend on the kernel's scheduler.
+            return self.create_task(asyncio.wait_for(call, None))
         self._idle_selector.thread_deadlines_s[call] = time.monotonic() + THREAD_GRACE_S
         call.add_done_callback(self._idle_selector.thread_deadlines_s.pop)
         return call

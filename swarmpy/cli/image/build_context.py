@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import stat
 import tarfile
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -13,6 +14,7 @@ from typing import IO, Final, TextIO
 from swarmpy.archive import tar
 from swarmpy.archive.compression import CHUNK_BYTES, decompress_stream
 from swarmpy.errors import invalid
+from swarmpy.files import is_missing
 
 STDIN_ARGUMENT: Final = "-"
 
@@ -28,7 +30,8 @@ def build_context(path: str, stdin: Callable[[], TextIO]) -> Iterator[Path]:
         SwarmError: INVALID_ARGUMENT if `path` is not a directory, or stdin is a terminal.
     """
     if path != STDIN_ARGUMENT:
-        if not Path(path).is_dir():
+        # Since Python 3.14, `is_dir` hides why a path cannot be accessed.
+        if is_missing(Path(path)) or not stat.S_ISDIR(Path(path).stat().st_mode):
             raise invalid(
                 f"the build context {path} is not a directory: specify the directory with the Dockerfile and its files"
             )

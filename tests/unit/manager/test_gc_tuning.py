@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import weakref
 
 from swarmpy.manager import gc_tuning
@@ -43,7 +44,8 @@ def test_table_copy_is_not_tracked_by_the_collector() -> None:
     snapshot = Snapshot(state)
     copy = state.rows(TASKS).copy()
     assert snapshot.counts["tasks"] == len(copy) == 100
-    assert not gc.is_tracked(copy)
+    assert not any(map(gc.is_tracked, copy.values()))
+    assert gc.is_tracked(copy) == (sys.version_info >= (3, 14))  # which tracks every dict
 
 
 async def test_collections_are_rarer_while_there_are_many_sessions() -> None:

@@ -30,6 +30,7 @@ LINUX_ONLY = {
 for module, pattern in LINUX_ONLY.items():
     for name in [name for name in vars(module) if re.fullmatch(pattern, name)]:
         delattr(module, name)
+os.process_cpu_count = os.cpu_count  # as Python 3.13 defines it without `sched_getaffinity`
 for name in ("selectors", "subprocess", "shutil"):  # they choose their system calls when they are imported
     sys.modules.pop(name, None)
 

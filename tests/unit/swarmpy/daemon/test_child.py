@@ -23,7 +23,7 @@ class Started:
     """A process that runs from the first: a test's own, which may have threads, must not fork one that waits."""
 
     def __init__(self, program: ProgramSpec) -> None:
-        self.pid = os.posix_spawn(program.argv[0], program.argv, dict(program.env), setsid=True)
+        self.pid = os.posix_spawn(program.argv[0], program.argv, dict(program.env), setpgroup=0)
         self.pidfd = syscalls.pidfd_open(self.pid)
         stat = proc.read_stat(self.pid)
         assert stat is not None

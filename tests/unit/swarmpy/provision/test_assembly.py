@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import tomllib
 
 import pytest
@@ -15,7 +16,11 @@ from swarmpy.provision.assembly.lock import PYTHON, read_lock
 
 
 @pytest.mark.parametrize("architecture", SUBDIRS)
-def test_the_lock_matches_the_dependencies_and_their_constraints(architecture):
+def test_the_lock_matches_the_dependencies_and_their_constraints(architecture, tmp_path, monkeypatch):
+    if sys.version_info >= (3, 14):  # servers need this package, which has no dependencies and cannot be installed here
+        (tmp_path / "backports_zstd.dist-info").mkdir()
+        (tmp_path / "backports_zstd.dist-info/METADATA").write_text("Name: backports.zstd\n")
+        monkeypatch.syspath_prepend(tmp_path)
     parts = read_lock()[architecture]
     assert {part.name: part.version for part in parts.wheels} == required_versions(architecture), "run `make lock`"
     versions = {part.name: part.version for part in parts.conda}
