@@ -15,7 +15,7 @@ JOBS ?= 6
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help dev demo unit test check format docs reference proto sim sim-planted ci-faults faults trial qualify guide bench e2e wheel lock archive try-arm clean
+.PHONY: help dev demo unit test check format docs reference proto sim sim-planted ci-faults faults trial qualify guide platforms bench e2e wheel lock archive try-arm clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -99,6 +99,9 @@ qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEE
 
 guide: $(STAMP) ## As root, run the commands of the whole guide; `make test` runs those for one server
 	@SWARMPY_WHOLE_GUIDE=1 SWARMPY_REQUIRE=root,apt,conda $(BIN)/python -m pytest -q tests/e2e/test_guide.py
+
+platforms: $(STAMP) ## As root, test the platforms that CI leaves out (PARTS="debian-12 containerd-2 system-python newest-python")
+	@.ci/platforms $(PARTS)
 
 bench: $(STAMP) ## Run all benchmarks in scripts/bench (lists the Debian packages of missing comparison tools)
 	@$(BIN)/python -m scripts.bench

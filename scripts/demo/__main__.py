@@ -21,8 +21,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Final, NoReturn
 
-from scripts.cluster import ROOT, Cluster, Localhost
-from scripts.demo.steps import MANAGERS, WORKERS, Demo, can_serve_routes, route_ports, shop_port
+from scripts.cluster import Cluster, Localhost
+from scripts.demo.steps import MANAGERS, PYTHON, WORKERS, Demo, can_serve_routes, route_ports, shop_port
 from scripts.demo.terminal import DemoError, Terminal
 from swarmpy.addresses import CONTROL_PORT
 
@@ -70,12 +70,12 @@ def start_nodes(cluster: Cluster, terminal: Terminal) -> None:
 
 def environment(state_dir: Path, port: int) -> dict[str, str]:
     """Return the commands' environment, with the project's venv first in PATH and the first node as the default."""
-    path = f"{ROOT / '.venv' / 'bin'}:{os.environ.get('PATH', '')}"
+    path = f"{PYTHON.parent}:{os.environ.get('PATH', '')}"
     return {
         **os.environ,
         "PATH": path,
         "SWARMPY_STATE_DIR": str(state_dir),
-        "PYTHON": str(ROOT / ".venv" / "bin" / "python"),
+        "PYTHON": str(PYTHON),
         "SHOP_PORT": str(shop_port(port)),
     }
 
@@ -111,7 +111,7 @@ def print_next_steps(cluster: Cluster, dashboard_pid: int, link: str) -> None:
 The cluster is still running. Open its dashboard (the link works once; `swarmpy dashboard` starts another):
   {link}
 To use the command line:
-  export PATH={ROOT / ".venv" / "bin"}:$PATH SWARMPY_STATE_DIR={cluster.nodes[0].state_dir}
+  export PATH={PYTHON.parent}:$PATH SWARMPY_STATE_DIR={cluster.nodes[0].state_dir}
   swarmpy node ls
 To stop it:
   kill {pids}; while kill -0 {pids} 2>/dev/null; do sleep 0.1; done; rm -r {cluster.root}""")
@@ -175,7 +175,8 @@ def main() -> int:
     )
     options = parser.parse_args()
     for number in STOP_SIGNALS:
-        signal.signal(number, interrupt)
+        if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # respect nohup
+            signal.signal(number, interrupt)
     environ = {"SWARMPY_CONTAINERD": "off", **os.environ}  # the demo runs no containers
     cluster = Cluster(root=Path(tempfile.mkdtemp(prefix="swarmpy-demo-")), network=Localhost(), environ=environ)
     started_s = time.monotonic()

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
+import sys
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Final
 
-from scripts.cluster import Node, blocking_until
+from scripts.cluster import ROOT, Node, blocking_until
 from scripts.demo.terminal import DemoError, Terminal, check
 
+PYTHON: Final = Path(sys.executable)
 MANAGERS: Final = 3
 WORKERS: Final = 2
 TIMEOUT_S: Final = 20.0
@@ -75,9 +79,10 @@ class Demo:
     def create_service(self) -> None:
         """Create a replicated service with a published port."""
         self.terminal.narrate(f"Create a service with three replicas, published on port {self.port} of every node.")
+        python = shlex.quote(str(PYTHON).removeprefix(f"{ROOT}/"))
         self.terminal.run_interactive(
             f"swarmpy service create --name web --replicas 3 --publish {self.port}:8000,protocol=http "
-            '--process --workdir "$PWD" -- .venv/bin/python examples/whoami.py'
+            f'--process --workdir "$PWD" -- {python} examples/whoami.py'
         )
         listed = self.terminal.run("swarmpy service ps web")
         check(listed.count("Running") >= 3, "three tasks are running")
