@@ -8,6 +8,7 @@ import click
 
 from swarmpy.cli.output.formats import json_option, show_json
 from swarmpy.cli.resolve.explanation import (
+    NOERROR,
     DnsClusterView,
     DnsExplanation,
     DnsLookupResponse,
@@ -114,10 +115,14 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
     if uses_node_dns and name != (full := _with_swarm_suffix(name)):
         name = full
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name))
+    answer = parse_response(response)
+    if answer == DnsLookupResponse(NOERROR):  # the name exists, so it may have addresses of the other family
+        response, _ = await client.tasks.ask_name_server(task.id, encode_query(name, "AAAA"))
+        answer = answer._replace(ipv6_addresses=parse_response(response).ipv6_addresses)
     networks = frozenset(one.network_id for one in task.networks)
     return DnsLookupResult(
         name,
-        parse_response(response),
+        answer,
         DnsQueryOrigin(f"{service.name}.{task.place}", task.node_id, networks, uses_node_dns, service.stack),
     )
 

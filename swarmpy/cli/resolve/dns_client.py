@@ -15,13 +15,13 @@ from swarmpy.errors import Code, SwarmError, invalid
 QUERY_TIMEOUT_S: Final = 5.0
 
 
-def encode_query(name: str) -> bytes:
-    """Encode a DNS query: SRV for `_port._tcp.NAME`, PTR for an IP address, otherwise A.
+def encode_query(name: str, address_type: str = "A") -> bytes:
+    """Encode a DNS query: SRV for `_port._tcp.NAME`, PTR for an IP address, otherwise `address_type`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if `name` is not a valid DNS name.
     """
-    kind = "SRV" if is_srv_name(name) else "A"
+    kind = "SRV" if is_srv_name(name) else address_type
     if is_address(name):
         name, kind = IPv4Address(name).reverse_pointer, "PTR"
     if not name.strip(".") or any(character.isspace() for character in name):
@@ -44,7 +44,8 @@ def parse_response(packet: bytes) -> DnsLookupResponse:
         raise SwarmError(Code.CORRUPT, f"cannot parse the DNS response: {error}") from error
     addresses = tuple(str(row.rdata) for row in record.rr if row.rtype == dnslib.QTYPE.A)
     others = tuple(str(row.rdata) for row in record.rr if row.rtype in (dnslib.QTYPE.SRV, dnslib.QTYPE.PTR))
-    return DnsLookupResponse(str(dnslib.RCODE.get(record.header.rcode)), addresses, others)
+    ipv6 = tuple(str(row.rdata) for row in record.rr if row.rtype == dnslib.QTYPE.AAAA)
+    return DnsLookupResponse(str(dnslib.RCODE.get(record.header.rcode)), addresses, others, ipv6)
 
 
 async def send_query(query: bytes, server: str) -> bytes:

@@ -22,15 +22,17 @@ from swarmpy.cli.resolve.matching import (
 from swarmpy.cli.resolve.targets import DnsTarget
 
 MAX_RECORDS_SHOWN: Final = 10
+NOERROR: Final = "NOERROR"
 NXDOMAIN: Final = "NXDOMAIN"
 
 
 class DnsLookupResponse(NamedTuple):
-    """A DNS response: the response code, the addresses, and other records as text."""
+    """A DNS response: the response code, the IPv4 addresses, other records as text, and the IPv6 addresses."""
 
     code: str
     addresses: tuple[str, ...] = ()
     others: tuple[str, ...] = ()
+    ipv6_addresses: tuple[str, ...] = ()
 
 
 class DnsClusterView(NamedTuple):
@@ -76,6 +78,8 @@ def summarize_response(name: str, response: DnsLookupResponse) -> str:
     if found:
         more = f" and {len(found) - MAX_RECORDS_SHOWN} more" if len(found) > MAX_RECORDS_SHOWN else ""
         return f"{name}: {', '.join(found[:MAX_RECORDS_SHOWN])}{more}"
+    if response.ipv6_addresses:
+        return f"{name}: only IPv6 addresses ({', '.join(response.ipv6_addresses[:MAX_RECORDS_SHOWN])})"
     return f"{name}: {'no such name' if response.code == NXDOMAIN else 'no address'} ({response.code})"
 
 
@@ -138,6 +142,12 @@ def _explain_no_match(
     """Explain a name that has no match for the querying task or node: where it does exist, or similar names."""
     if response.addresses or response.others:
         yield "Nothing in the swarm has that name: the response came from an upstream DNS server."
+        return
+    if response.ipv6_addresses:
+        yield (
+            f"Task networks have only IPv4, so {origin.title} cannot connect to this host. Use a name with an IPv4 "
+            "address, or run the service with `--network host` on a node that has IPv6."
+        )
         return
     if (shadowed := match_name(name, swarm.subjects, origin.networks, swarm.networks)) is not None:
         yield (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dnslib
 import pytest
 
 from swarmpy.cli.resolve.explanation import DnsClusterView, DnsLookupResponse, explain_response
@@ -189,3 +190,18 @@ def test_hostname_of_a_missing_member_does_not_match_another_stack() -> None:
         "The stack staging uses that hostname itself, but has no task with it now. "
         "It does not resolve to the service st_db instead.",
     )
+
+
+def test_a_host_with_only_ipv6_addresses_is_named_as_the_cause(manager, cluster, monkeypatch) -> None:
+    async def name_server(_self, _task_id, query):
+        reply = dnslib.DNSRecord.parse(query).reply()
+        if reply.q.qtype == dnslib.QTYPE.AAAA:
+            reply.add_answer(*dnslib.RR.fromZone("db.test. AAAA 2001:db8::5"))
+        return reply.pack(), "127.0.0.11:53"
+
+    monkeypatch.setattr("swarmpy.client.tasks.Tasks.ask_name_server", name_server)
+    manager("swarmpy service create -d --name web --process sleep 9")
+    task = cluster.run_task(cluster.find(cluster.services, "web", "service"), 1)
+    outcome = manager(f"swarmpy resolve db.test --from {task.id}")
+    assert outcome.status == 1
+    assert outcome.out.startswith("db.test: only IPv6 addresses (2001:db8::5)\nTask networks have only IPv4")
