@@ -48,7 +48,7 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
         nodes = [*self._edge.edge_nodes(self._edge.edge_revision()), *self._edge.unusable_edge_nodes()]
         nodes.sort(key=lambda node: node.name)
         if not current_caller().is_admin:  # a node's problems may name the routes of any stack
-            nodes = [msgspec.structs.replace(node, problems=node.problems and _HIDDEN_PROBLEMS) for node in nodes]
+            nodes = [msgspec.structs.replace(node, problems=_public_problems(node)) for node in nodes]
         statuses = route_statuses(unfiltered(view), self._clock.now())
         visible = (route for route in statuses if view.get(SERVICES, route.service_id))
         routes = tuple(with_ready_tasks(unfiltered(view), visible))
@@ -80,6 +80,11 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
 
         number = await self._store.update(change, request_id=checked_request_id(request))
         return pb.ForceRenewalResponse(number=number)
+
+
+def _public_problems(node: EdgeNodeStatus) -> tuple[str, ...]:
+    closed = tuple(f"cannot listen on port {port}; an admin can see why" for port in node.closed_ports)
+    return closed or (node.problems and _HIDDEN_PROBLEMS)
 
 
 def _check_renewable(host: str, need: Need | None, settings: EdgeSpec) -> None:

@@ -36,7 +36,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, client_addresses
 from swarmpy.model.route_status import EdgeNodeStatus
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.task import Task
@@ -208,10 +208,13 @@ class Dispatcher:
         for node in self.view.all(NODES):
             if node.state is not NodeState.DOWN and serves_routes(node, settings):
                 session = self._sessions.get(node.id)
+                addresses = client_addresses(node, () if session is None else session.edge.addresses)
                 status = EdgeNodeStatus(
                     node_id=node.id,
                     name=node.name,
-                    addr=node.addr,
+                    addr=addresses[0],
+                    other_addrs=addresses[1:],
+                    closed_ports=() if session is None else session.edge.closed_ports,
                     is_connected=session is not None,
                     is_current=session is not None and session.edge.applied >= revision,
                     problems=() if session is None else (*session.edge.problems, *self._edge.release_problems(node)),
@@ -223,7 +226,9 @@ class Dispatcher:
         """Return the nodes that meet the constraints for routes and report an HAProxy that cannot serve them."""
         settings = self.spec.edge
         return [
-            EdgeNodeStatus(node.id, node.name, node.addr, is_connected=True, problems=session.edge.problems)
+            EdgeNodeStatus(
+                node.id, node.name, client_addresses(node)[0], is_connected=True, problems=session.edge.problems
+            )
             for node_id, session in self._sessions.items()
             if session.edge.problems and (node := self.view.get(NODES, node_id)) is not None
             if meets_route_constraints(node, settings) and not serves_routes(node, settings)

@@ -11,6 +11,7 @@ from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.rows import read_secret, unseal_key
+from swarmpy.manager.dispatcher.mesh import checked_address
 from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret, serves_routes
 from swarmpy.manager.store.tables import ISSUER_KEYS
 from swarmpy.manager.store.view import StoreView
@@ -23,6 +24,7 @@ MAX_REMOVALS: Final = 10_000
 """A session that is further behind than this many removals gets a complete update."""
 ENTRY_BYTES: Final = 2048
 """The rough average of a route's and a certificate's size."""
+MAX_ADDRESSES: Final = 32
 MAX_PROBLEMS: Final = 10
 MAX_PROBLEM_LENGTH: Final = 1000
 _WITHOUT_ACME: Final = {
@@ -134,6 +136,8 @@ class EdgeSubscription:
     def __init__(self) -> None:
         self.applied = 0
         self.problems: tuple[str, ...] = ()
+        self.closed_ports: tuple[int, ...] = ()
+        self.addresses: tuple[str, ...] = ()
         self._sent = 0  # 0 while the node is not serving
         self._has_reported = self._may_hold_routes = False
 
@@ -142,12 +146,14 @@ class EdgeSubscription:
         """Whether the session has sent the routes, and has not withdrawn them."""
         return self._sent != 0
 
-    def record_status(self, revision: int, problems: Iterable[str]) -> None:
-        if not self._has_reported and revision == 0:
+    def record_status(self, status: pb.EdgeStatus) -> None:
+        if not self._has_reported and status.revision == 0:
             self._may_hold_routes = True  # from an earlier session
         self._has_reported = True
-        self.applied = min(revision, self._sent)
-        self.problems = tuple(problem[:MAX_PROBLEM_LENGTH] for problem in problems)[:MAX_PROBLEMS]
+        self.applied = min(status.revision, self._sent)
+        self.problems = tuple(problem[:MAX_PROBLEM_LENGTH] for problem in status.problems)[:MAX_PROBLEMS]
+        self.closed_ports = tuple(status.closed_ports[:MAX_PROBLEMS])
+        self.addresses = tuple(filter(None, map(checked_address, status.addresses[:MAX_ADDRESSES])))
 
     def take_update(self, view: StoreView, edge: EdgeSet, node: Node | None) -> pb.EdgeUpdate | None:
         """Return the update that the node needs now, if any. It counts as sent."""

@@ -37,15 +37,15 @@ def checked_report(report: MeshReport | None) -> MeshReport | None:
         return MeshReport(problem="its WireGuard key is invalid: run `swarmpy swarm leave` on it and join again")
     return replace(
         report,
-        endpoints=tuple(dict.fromkeys(filter(None, map(_endpoint, report.endpoints[:MAX_ENDPOINTS])))),
-        address=_endpoint(report.address),
+        endpoints=tuple(dict.fromkeys(filter(None, map(checked_address, report.endpoints[:MAX_ENDPOINTS])))),
+        address=checked_address(report.address),
         problem=report.problem[:MAX_PROBLEM_LENGTH],
     )
 
 
 def source_address(grpc_peer: str) -> str:
     """Return the IP address in a gRPC peer name, such as `ipv6:%5B2001:db8::1%5D:4000`; empty if there is none."""
-    return _endpoint(_host(unquote(grpc_peer).partition(":")[2]))
+    return checked_address(_host(unquote(grpc_peer).partition(":")[2]))
 
 
 def with_mesh_session(cluster: Cluster | None, before: Node, node: Node, source: str) -> Node:
@@ -71,7 +71,7 @@ def mesh_peer(node: Node) -> MeshPeer | None:
     if mesh is None or not mesh.public_key:
         return None
     own = _reported_endpoints(node)
-    advertised = _endpoint(_host(node.manager.addr)) if node.manager is not None else ""
+    advertised = checked_address(_host(node.manager.addr)) if node.manager is not None else ""
     outside = [address for address in dict.fromkeys((node.observed_addr, advertised)) if address and address not in own]
     return MeshPeer(
         address=mesh.address,
@@ -106,7 +106,7 @@ def _host(host_and_port: str) -> str:
     return host_and_port.rpartition(":")[0].strip("[]")
 
 
-def _endpoint(text: str) -> str:
+def checked_address(text: str) -> str:
     """Return an IP address in its canonical form; empty if the text is not one that another machine could send to."""
     try:
         address = ip_address(text)

@@ -233,7 +233,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         elif kind == "version_sample" and self._on_version_sample is not None:
             self._on_version_sample(message.version_sample.report)
         elif kind == "edge_status":
-            session.edge.record_status(message.edge_status.revision, message.edge_status.problems)
+            session.edge.record_status(message.edge_status)
             session.wake()
         elif kind == "goodbye":
             await self._dispatcher.handle_leave(session, is_join_aborted=message.goodbye.is_join_aborted)

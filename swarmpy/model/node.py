@@ -1,10 +1,12 @@
 """The stored node object: the user's spec, the node's self-description and its status."""
 
 import enum
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
+from swarmpy.addresses import is_ip_address, is_private_address
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.firewall import FirewallReport
@@ -358,6 +360,19 @@ class Node(Model, frozen=True):
         """Whether the node has a load balancer, gets endpoints and is not down."""
         has_data_plane = Capability.DATA_PLANE in self.description.capabilities
         return self.state is not NodeState.DOWN and has_data_plane and not self.is_off_mesh
+
+
+def client_addresses(node: Node, reported: Iterable[str] = ()) -> tuple[str, ...]:
+    """Return the addresses at which clients may reach a node: at least one, and the public IPv4 ones first.
+
+    Behind 1:1 NAT, a node's own address is private, and only its advertised or observed one is public.
+
+    Args:
+        reported: further addresses of its interfaces.
+    """
+    advertised = "" if node.manager is None else node.manager.addr.rpartition(":")[0].strip("[]")
+    known = dict.fromkeys(filter(is_ip_address, (node.addr, advertised, *reported, node.observed_addr)))
+    return tuple(sorted(known, key=lambda one: ":" in one or is_private_address(one))) or (node.addr,)
 
 
 def turn_key(node: Node, *, is_leader: bool) -> tuple[bool, bool, bool, str]:

@@ -76,7 +76,11 @@ class RouteStatus(Model, frozen=True):
 
 
 class EdgeNodeStatus(Model, frozen=True):
-    """A node that is meant to serve routes. `is_current` is whether it has applied the latest routes."""
+    """A node that is meant to serve routes. `is_current` is whether it has applied the latest routes.
+
+    `addr` is the address for DNS records, and `other_addrs` lead to the node too. `closed_ports` are the ports for
+    routes that it could not open.
+    """
 
     node_id: str
     name: str
@@ -84,6 +88,8 @@ class EdgeNodeStatus(Model, frozen=True):
     is_connected: bool = False
     is_current: bool = False
     problems: tuple[str, ...] = ()
+    other_addrs: tuple[str, ...] = ()
+    closed_ports: tuple[int, ...] = ()
 
 
 class RouteListing(Model, frozen=True):

@@ -9,7 +9,7 @@ from typing import Final
 from yarl import URL
 
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, AppProtocol, PublishMode, ServicePort, Transport
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, client_addresses
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
@@ -49,7 +49,7 @@ def port_url(port: ServicePort, host: str) -> str:
 def port_urls(service: Service, nodes: Iterable[Node]) -> list[str]:
     """Return the URL on a ready node for each web port that the load balancer publishes."""
     serving = (node for node in nodes if node.state is NodeState.READY and not node.is_off_mesh)
-    any_node = min((node.addr for node in serving if node.addr), default="")
+    any_node = min((client_addresses(node)[0] for node in serving if node.addr), default="")
     urls = []
     for port in service.endpoint.ports:
         if port.published and port.transport is Transport.TCP and port.mode is PublishMode.INGRESS:

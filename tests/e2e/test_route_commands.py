@@ -10,6 +10,7 @@ import pytest
 
 from scripts.cluster import ROOT, Cluster, until
 from swarmpy.addresses import CONTROL_PORT
+from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("haproxy")]
 
@@ -17,18 +18,13 @@ pytestmark = [pytest.mark.e2e, pytest.mark.needs("haproxy")]
 async def test_the_example_stack_is_served_and_explained():
     async with Cluster(managers=1) as cluster:
         node = cluster.manager
-        await node.cli("swarm", "update", "--route-http-port", "8000", "--route-https-port", "8443")
+        http_port, https_port = free_port(), free_port()
+        await node.cli("swarm", "update", f"--route-http-port={http_port}", f"--route-https-port={https_port}")
         file = str(ROOT / "examples/https/compose.yaml")
-        await node.cli("stack", "deploy", "-c", file, "site", environ={"PWD": str(ROOT), "PYTHON": sys.executable})
-
-        async def is_served():
-            listing = await node.client.routes.list()
-            is_valid = all(route.worst_certificate.state == "valid" for route in listing.routes)
-            return is_valid and [one.is_current for one in listing.nodes] == [True]
-
-        await until(is_served, what="the routes are served")
+        environ = {"PWD": str(ROOT), "PYTHON": sys.executable}
+        assert "Warning" not in (await node.cli("stack", "deploy", "-c", file, "site", environ=environ)).err
         tls = ssl.create_default_context(cadata=(await node.cli("route", "ca")).out)
-        async with aiohttp.ClientSession(f"https://{node.address}:8443", headers={"Host": "localhost"}) as http:
+        async with aiohttp.ClientSession(f"https://{node.address}:{https_port}", headers={"Host": "localhost"}) as http:
             for path, service in (("/", "site_web"), ("/api/", "site_api")):
                 async with http.get(path, ssl=tls, server_hostname="localhost") as response:
                     assert f"service: {service}\n" in await response.text()
@@ -46,7 +42,7 @@ async def test_the_example_stack_is_served_and_explained():
         )
         rows = [(row["Route"], row["Ready"], row["Certificate"]) for row in map(json.loads, listed.out.splitlines())]
         assert rows == [("localhost", "2", "valid"), ("localhost/api", "1", "valid")]
-        assert "accepts connections on 8000 and 8443" in explained.out
+        assert f"accepts connections on {http_port} and {https_port}" in explained.out
 
         await node.cli("service", "scale", "site_api=0")
         failed = await node.cli("route", "explain", "localhost/api", check=False)

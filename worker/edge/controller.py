@@ -107,6 +107,16 @@ class EdgeController:
         state = self._state or EMPTY
         return (state.settings.http_port, state.settings.https_port) if state.routes else ()
 
+    def status_message(self) -> edge_pb2.EdgeStatus:
+        """Return `status` as it is sent to the leader."""
+        revision, problems = self.status
+        message = edge_pb2.EdgeStatus(revision=revision, problems=problems, closed_ports=self._process.closed_ports)
+        try:
+            message.addresses.extend(self._process.outside_addresses())
+        except OSError as error:  # only `route explain` needs them
+            log.warning("route_addresses_unknown", error=str(error))
+        return message
+
     def put(self, update: edge_pb2.EdgeUpdate) -> None:
         """Accept an update of the routes and certificates."""
         old, new = self._state or EMPTY, apply_update(self._state or EMPTY, update)

@@ -17,10 +17,12 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from swarmpy.addresses import is_private_address
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import json_lines
+from swarmpy.linux.interface_addresses import lasting_addresses
 from swarmpy.model.route import EdgeSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.worker.edge import config
@@ -42,7 +44,7 @@ class ProcessSettings(NamedTuple):
 
 def choose_listeners(
     addresses: Sequence[str], settings: EdgeSpec, current: Sequence[Listener], probe: Callable[[Listener], int]
-) -> tuple[list[Listener], list[str]]:
+) -> tuple[list[Listener], dict[Listener, str]]:
     """Return the listeners to use, and the problems with the others. If a new port is taken, the old one is kept.
 
     Args:
@@ -51,13 +53,13 @@ def choose_listeners(
     """
     held = {(listener.address, listener.port) for listener in current}
     ports = {False: settings.http_port, True: settings.https_port}
-    listeners, problems = [], []
+    listeners, problems = [], {}
     for wanted in (Listener(address, port, tls) for tls, port in ports.items() for address in addresses):
         error = 0 if (wanted.address, wanted.port) in held else probe(wanted)
         if not error:
             listeners.append(wanted)
         elif error not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) or wanted.address != "::":  # IPv6 may be off
-            problems.append(_describe_bind_error(wanted, error))
+            problems[wanted] = _describe_bind_error(wanted, error)
             same = (old for old in current if (old.address, old.tls) == (wanted.address, wanted.tls))
             listeners += [old for old in same if old.port not in ports.values()]
     return listeners, problems
@@ -105,6 +107,7 @@ class HaproxyProcess:
         self._user = _find_user()
         self._listeners = self._read_listeners()
         self._configured: ProcessSettings | None = None  # what swarmpyd is known to run
+        self.closed_ports: list[int] = []  # those that the last `configure` could not open
         self.admin_socket = self._directory / config.ADMIN_SOCKET
         self.auth_socket = self._directory / config.JAIL_DIRECTORY / config.AUTH_SOCKET
         self.wake_socket = self._directory / config.JAIL_DIRECTORY / config.WAKE_SOCKET
@@ -117,6 +120,19 @@ class HaproxyProcess:
     def configured(self) -> ProcessSettings | None:
         """The settings with which HAProxy was last started, or None before the first `configure`."""
         return self._configured
+
+    def outside_addresses(self) -> list[str]:
+        """Return the addresses that routes are served on. Private IPv4 ones are left out: most belong to bridges.
+
+        Raises:
+            OSError: the machine's addresses cannot be read.
+        """
+        return [
+            address
+            for address in lasting_addresses()
+            if ":" in address or not is_private_address(address)
+            if address in self._addresses or ("::" if ":" in address else "0.0.0.0") in self._addresses
+        ]
 
     def create_directories(self) -> None:
         make_directory(self._directory, mode=0o700)
@@ -132,12 +148,13 @@ class HaproxyProcess:
             SwarmError: the files cannot be written, or swarmpyd is not running.
         """
         listeners: list[Listener] = []
-        problems: list[str] = []
+        problems: dict[Listener, str] = {}
         if settings is not None:
             # While the node was stopped, another program may have taken a port, and HAProxy would never start.
             is_stopped = self._configured is None and not json_lines.is_listening(str(self.admin_socket))
             current = [] if is_stopped else self._listeners
             listeners, problems = choose_listeners(self._addresses, settings, current, probe_listener)
+        self.closed_ports = sorted({listener.port for listener in problems})
         wanted = ProcessSettings(listeners, settings is not None and settings.has_large_headers)
         if wanted != self._configured:
             keeps_config = await self._serves_with_old_rules(wanted)
@@ -145,7 +162,7 @@ class HaproxyProcess:
             self._listeners = listeners
             await self._sync()
             self._configured = wanted
-        return problems
+        return list(problems.values())
 
     async def _serves_with_old_rules(self, wanted: ProcessSettings) -> bool:
         """Return whether the last release's HAProxy is serving routes, and may go on doing so."""

@@ -107,8 +107,9 @@ class RouteUpdateForwarder:
         return [] if self.controller is None else await self.controller.read_route_traffic()
 
     def _report_status(self) -> None:
-        revision = 0 if self.controller is None else self.controller.status[0]
-        self._report(edge_pb2.EdgeStatus(revision=revision, problems=self.problems))
+        status = edge_pb2.EdgeStatus() if self.controller is None else self.controller.status_message()
+        status.problems[:] = self.problems
+        self._report(status)
 
     def _create_controller(self) -> EdgeController:
         from swarmpy.worker.edge.controller import EdgeController

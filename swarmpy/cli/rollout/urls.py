@@ -1,13 +1,17 @@
-"""The addresses at which users reach services."""
+"""The addresses at which users reach services, and the problems of those addresses."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from swarmpy.cli.route.checks import known_problems
 from swarmpy.client import TaskFilter
 from swarmpy.client.contexts import RemoteContext
+from swarmpy.clock import SystemClock
+from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.node import client_addresses
 from swarmpy.model.states import NodeState
 from swarmpy.model.urls import port_url, route_url
 
@@ -15,6 +19,10 @@ if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
     from swarmpy.model.service import Service
+
+ROUTES_TIMEOUT_S: Final = 15.0
+"""How long a command waits for new routes and their certificates. Most orders take a few seconds."""
+_POLL_INTERVAL_S: Final = 0.25
 
 
 async def find_urls(session: Session, client: Client, services: Sequence[Service]) -> list[str]:
@@ -26,7 +34,7 @@ async def find_urls(session: Session, client: Client, services: Sequence[Service
     if not published:
         return []
     nodes = [node for node in await client.nodes.list() if node.state is NodeState.READY]
-    addresses = {node.id: node.addr for node in sorted(nodes, key=lambda node: node.manager is None)}
+    addresses = {node.id: client_addresses(node)[0] for node in sorted(nodes, key=lambda node: node.manager is None)}
     urls = []
     for service, port in published:
         hosts = _swarm_hosts(session, list(addresses.values()))
@@ -36,6 +44,23 @@ async def find_urls(session: Session, client: Client, services: Sequence[Service
         if host := next(hosts, ""):
             urls.append(port_url(port, host))
     return sorted(dict.fromkeys(urls), key=lambda url: "://" not in url)
+
+
+async def route_warnings(session: Session, client: Client, services: Sequence[Service]) -> list[str]:
+    """Wait briefly until the services' routes work or have failed, and return a warning for each problem."""
+    service_ids = {service.id for service in services if service.spec.routes}
+    if not service_ids:
+        return []
+    clock = session.clock or SystemClock()
+    deadline_s = clock.monotonic() + ROUTES_TIMEOUT_S
+    while True:
+        try:
+            failed, pending = known_problems(await client.routes.list(), service_ids)
+        except SwarmError as error:  # the services have been deployed all the same
+            return [f"Warning: cannot check the routes: {error.message}"]
+        if failed or not pending or clock.monotonic() >= deadline_s:
+            return [f"Warning: {problem}" for problem in (*failed, *pending)]
+        await clock.sleep(_POLL_INTERVAL_S)
 
 
 def _swarm_hosts(session: Session, addresses: Sequence[str]) -> Iterator[str]:

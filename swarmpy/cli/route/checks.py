@@ -1,17 +1,23 @@
-"""The checks of `route explain`, as pure functions of the routes' status and the probes' results."""
+"""The checks of `route explain` and of a deploy, as pure functions of the routes' status and the probes' results."""
 
 from __future__ import annotations
 
 import enum
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from http import HTTPStatus
+from ipaddress import ip_address, ip_network
+from typing import Final, NamedTuple
 
 from swarmpy import units
 from swarmpy.errors import not_found
 from swarmpy.model.clock_offsets import CLOCK_FIX, MAX_CLIENT_OFFSET_S, describe_offset
 from swarmpy.model.route import EdgeSpec, TlsMode
 from swarmpy.model.route_status import CertificateState, CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
+
+_PROXY_CANNOT_CONNECT: Final = (521, 522, 523)
+_PROXY_REFUSES_TLS: Final = (525, 526)
+"""Cloudflare's statuses for a failed handshake with a node, and for a certificate that it does not accept."""
 
 
 class Outcome(enum.StrEnum):
@@ -27,12 +33,26 @@ class Check(NamedTuple):
     fix: str = ""
 
 
+class UrlResult(NamedTuple):
+    """The last status of a request and its redirects, or the `error` that ended it.
+
+    `tls_error` is why this machine does not trust the certificate.
+    """
+
+    url: str
+    status: int = 0
+    is_loop: bool = False
+    error: str = ""
+    tls_error: str = ""
+
+
 class Probes(NamedTuple):
     """The host's addresses or its DNS error, and the connection error (empty: none) of each node address and port."""
 
     addresses: tuple[str, ...]
     dns_error: str
     port_errors: Mapping[tuple[str, int], str]
+    urls: Sequence[UrlResult] = ()
 
 
 def find_routes(routes: Sequence[RouteStatus], host: str, path: str) -> list[RouteStatus]:
@@ -54,13 +74,42 @@ def find_routes(routes: Sequence[RouteStatus], host: str, path: str) -> list[Rou
     return [max(matching, key=lambda route: len(route.spec.path))]
 
 
+def probed_address(node: EdgeNodeStatus, resolved: Collection[str]) -> str:
+    """Return the address at which to test a node: one that the host resolves to, if there is any."""
+    return next((one for one in (node.addr, *node.other_addrs) if one in resolved), node.addr)
+
+
+def foreign_addresses(resolved: Sequence[str], listing: RouteListing) -> list[str]:
+    """Return those of a host's addresses that belong to no serving node, such as a proxy's."""
+    own = {one for node in listing.nodes if node.is_connected for one in (node.addr, *node.other_addrs)}
+    return [address for address in resolved if address not in own]
+
+
+def known_problems(listing: RouteListing, service_ids: Collection[str]) -> tuple[list[str], list[str]]:
+    """Return what the managers know against the routes of some services: what has failed, and what is in progress."""
+    failed = [f"{check.text}: {check.fix}" for check in _check_any_node(listing)]
+    pending = []
+    for node in listing.nodes:
+        failed += (f"routes on node {node.name}: {problem}" for problem in node.problems)
+        if node.is_connected and not node.is_current and not node.problems:
+            pending.append(f"node {node.name} has not applied the latest routes yet")
+    routes = (route for route in listing.routes if route.service_id in service_ids)
+    for host, certificate in {one.host: one for route in routes for one in route.certificates}.items():
+        if certificate.problem:
+            state = "needs a new certificate" if _is_usable(certificate) else "has no valid certificate"
+            failed.append(f"{host} {state}: {certificate.problem}; {certificate.fix}")
+        elif not _is_usable(certificate):
+            pending.append(f"{host} is still waiting for its certificate: see `swarmpy route explain {host}`")
+    return failed, pending
+
+
 def check_route(
     host: str, routes: Sequence[RouteStatus], listing: RouteListing, probes: Probes, now: float
 ) -> Iterator[Check]:
     """Yield the checks in the order in which a request meets them. `routes` is the result of `find_routes`."""
     spec = routes[0].spec
     if not host.startswith("*."):
-        yield _check_dns(host, probes, listing.nodes)
+        yield _check_dns(host, probes, listing)
     yield from _check_nodes(listing, probes, has_tls=spec.tls is not TlsMode.OFF)
     uses_dns = spec.is_wildcard or listing.settings.acme_dns.contains(host)
     if spec.tls is TlsMode.ACME and not uses_dns and listing.settings.http_port != EdgeSpec().http_port:
@@ -80,6 +129,11 @@ def check_route(
         for node, problem in firewalls.items():
             fix = f"have root on {node} make that change, and save it in the firewall's configuration"
             yield Check(Outcome.FAILED, "Firewall", f"{node} blocks the traffic of its tasks: {problem}", fix)
+    has_certificate = any(one.host == name and one.expires_at for one in routes[0].certificates)
+    is_proxied = bool(foreign_addresses(probes.addresses, listing))
+    for result in probes.urls:
+        fault = _proxy_fault(result, routes[0], has_certificate=has_certificate) if is_proxied else None
+        yield fault or _check_url(result, routes[0])
 
 
 def clock_problem(listing: RouteListing, now: float) -> str:
@@ -90,19 +144,23 @@ def clock_problem(listing: RouteListing, now: float) -> str:
     return f"the leader's clock is {describe_offset(offset_s)} this machine's, so it may misjudge certificates"
 
 
-def _check_dns(host: str, probes: Probes, nodes: Sequence[EdgeNodeStatus]) -> Check:
-    serving = [node.addr for node in nodes if node.is_connected]
+def _check_dns(host: str, probes: Probes, listing: RouteListing) -> Check:
+    serving = [node.addr for node in listing.nodes if node.is_connected]
     fix = f"point its DNS records at nodes that serve routes{': ' if serving else ''}{', '.join(serving[:5])}"
     if probes.dns_error:
         return Check(Outcome.FAILED, "DNS", f"{host} does not resolve: {probes.dns_error}", fix)
-    if others := [address for address in probes.addresses if address not in serving]:
+    proxies = [ip_network(one) for one in listing.settings.trusted_proxies]
+    foreign = foreign_addresses(probes.addresses, listing)
+    if others := [address for address in foreign if not any(ip_address(address) in one for one in proxies)]:
         # Not a failure: the nodes may be behind NAT or a load balancer.
         text = f"{host} resolves to {', '.join(others)}, which is not the address of a serving node"
         return Check(Outcome.WARNING, "DNS", text, f"unless that address forwards to them, {fix}")
-    return Check(Outcome.OK, "DNS", f"{host} resolves to {', '.join(probes.addresses)}")
+    return Check(
+        Outcome.OK, "DNS", f"{host} resolves to {', '.join(probes.addresses)}{' (a trusted proxy)' if foreign else ''}"
+    )
 
 
-def _check_nodes(listing: RouteListing, probes: Probes, *, has_tls: bool) -> Iterator[Check]:
+def _check_any_node(listing: RouteListing) -> Iterator[Check]:
     settings = listing.settings
     if not any(node.is_connected for node in listing.nodes):
         matching = f" that matches {' and '.join(settings.constraints)}" if settings.constraints else ""
@@ -110,10 +168,16 @@ def _check_nodes(listing: RouteListing, probes: Probes, *, has_tls: bool) -> Ite
         if listing.nodes:
             fix = "run `swarmpy info` on a node, which says why it is not connected"
         yield Check(Outcome.FAILED, "Nodes", "no running node serves routes", fix)
+
+
+def _check_nodes(listing: RouteListing, probes: Probes, *, has_tls: bool) -> Iterator[Check]:
+    yield from _check_any_node(listing)
+    settings = listing.settings
     ports = (settings.http_port, settings.https_port) if has_tls else (settings.http_port,)
     for node in listing.nodes:
-        name = f"{node.name} ({node.addr})"
-        closed = [(port, error) for port in ports if (error := probes.port_errors.get((node.addr, port)))]
+        address = probed_address(node, probes.addresses)
+        name = f"{node.name} ({address})"
+        closed = [(port, error) for port in ports if (error := probes.port_errors.get((address, port)))]
         if not node.is_connected:
             yield Check(Outcome.WARNING, "Node", f"{name} is not connected", "start it, or remove it from DNS")
         elif node.problems:
@@ -127,8 +191,12 @@ def _check_nodes(listing: RouteListing, probes: Probes, *, has_tls: bool) -> Ite
             yield Check(Outcome.OK, "Node", f"{name} accepts connections on {' and '.join(map(str, ports))}")
 
 
+def _is_usable(certificate: CertificateStatus) -> bool:
+    return certificate.state in (CertificateState.VALID, CertificateState.RENEWAL_FAILED)
+
+
 def _check_certificate(certificate: CertificateStatus, now: float) -> Check:
-    is_usable = certificate.state in (CertificateState.VALID, CertificateState.RENEWAL_FAILED)
+    is_usable = _is_usable(certificate)
     parts = (
         certificate.state,
         certificate.wildcard and f"shared with {certificate.wildcard}",
@@ -165,3 +233,47 @@ def _check_tasks(route: RouteStatus) -> Check:
     if route.has_no_replicas:
         fix = f"it is scaled to 0: run `swarmpy service scale {service}=1`"
     return Check(Outcome.FAILED, "Route", f"{text} tasks", fix)
+
+
+def _proxy_fault(result: UrlResult, route: RouteStatus, *, has_certificate: bool) -> Check | None:
+    """Return the mismatch between the nodes and a proxy in front of them that a response shows, if any."""
+    text = f"{result.url} responds with {result.status}"
+    fix = (
+        "get a public certificate with DNS-01, which needs no request through the proxy: "
+        "`swarmpy swarm update --acme-dns PROVIDER --acme-dns-zone ZONE --acme-dns-secret SECRET`"
+    )
+    if route.spec.tls is not TlsMode.ACME:
+        fix += f", then `swarmpy service update --tls acme {route.service_name}`"
+    if result.is_loop:
+        text = f"{result.url} redirects in a loop, as when a proxy forwards HTTPS requests over HTTP"
+        fix = (
+            "have the proxy connect with TLS, which is Cloudflare's mode Full (strict), or trust its addresses: "
+            "`swarmpy swarm update --route-trusted-proxy CIDR`"
+        )
+    elif result.status in _PROXY_REFUSES_TLS:
+        text += ": the proxy does not accept the nodes' certificate"
+    elif result.status in _PROXY_CANNOT_CONNECT:
+        text += ": the proxy cannot connect to the nodes"
+        fix = "point the proxy at nodes that serve routes, and open their firewalls to it"
+    elif result.status == HTTPStatus.SERVICE_UNAVAILABLE and result.url.startswith("https:") and not has_certificate:
+        text += ", as the nodes do when a proxy connects with TLS for a host that has no certificate"
+    else:
+        return None
+    return Check(Outcome.FAILED, "URL", text, fix)
+
+
+def _check_url(result: UrlResult, route: RouteStatus) -> Check:
+    """Report a response. Few count as failures: this machine may be unlike the clients, and a task may refuse a GET."""
+    url, text = result.url, f"{result.url} responds with {result.status}"
+    if result.error:
+        fix = "if clients get none either, check the firewalls and proxies in front of the nodes"
+        return Check(Outcome.WARNING, "URL", f"{url} gives this machine no response: {result.error}", fix)
+    if result.is_loop:
+        fix = "if the application redirects to HTTPS, have it read the scheme from X-Forwarded-Proto"
+        return Check(Outcome.FAILED, "URL", f"{url} redirects in a loop", fix)
+    if result.tls_error and route.spec.tls is not TlsMode.INTERNAL:
+        text += f", but this machine does not trust its certificate: {result.tls_error}"
+        return Check(Outcome.WARNING, "URL", text)
+    if result.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return Check(Outcome.WARNING, "URL", text, f"see `swarmpy service logs {route.service_name}`")
+    return Check(Outcome.OK, "URL", text)

@@ -72,7 +72,7 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
 def explain(session: Session, address: str, as_json: bool) -> int:
     """Check what a route needs: DNS, the nodes' ports, a certificate and a ready task.
 
-    DNS and the ports are checked from this machine. The exit code is 1 if a check fails.
+    This machine checks DNS and the ports, and sends a GET for the URL. The exit code is 1 if a check fails.
     """
     from swarmpy.cli.route.checks import Outcome, check_route, find_routes
     from swarmpy.cli.route.probes import probe
@@ -81,7 +81,7 @@ def explain(session: Session, address: str, as_json: bool) -> int:
     host, path = parse_address(address.removeprefix("https://").removeprefix("http://"))
     listing = session.run(lambda client: client.routes.list())
     routes = find_routes(listing.routes, host, path)
-    checks = list(check_route(host, routes, listing, probe(host, listing), session.now()))
+    checks = list(check_route(host, routes, listing, probe(host, path, routes[0], listing), session.now()))
     for check in checks:
         if as_json:
             outcome = check.outcome.lower()

@@ -61,6 +61,7 @@ async def wait_for_convergence(
     """Show the service's progress until it has converged."""
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.output.progress import TaskDisplay, converged_line
+    from swarmpy.cli.rollout.urls import route_warnings
     from swarmpy.cli.rollout.watcher import RolloutWatcher
     from swarmpy.client.completion import run_to_wait_for
 
@@ -78,6 +79,8 @@ async def wait_for_convergence(
         session.echo(converged_line(progress))
     print_next_step(session, progress)
     await print_warnings(session, client, [service])
+    for warning in await route_warnings(session, client, [service]):
+        session.warn(warning)
 
 
 def background_note(services: Iterable[Service]) -> str:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from swarmpy.cli.rollout.group import RolloutGroup
+from swarmpy.cli.rollout.urls import route_warnings
 from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.checks import check_stack
@@ -88,7 +89,7 @@ class _StackDeploy:
         try:
             async with self._order.writing():
                 await self._apply(built)
-            summary = "" if self._request.detach else await self._wait()
+            summary, warnings = ("", []) if self._request.detach else await self._wait()
         except SwarmError as error:
             raise await self._with_report(error) from error
         finally:
@@ -97,6 +98,8 @@ class _StackDeploy:
                 repeat_unset_variables(self._session, self._request)
         if summary:
             self._board.note(summary)
+        for warning in warnings:
+            self._session.warn(warning)
 
     async def _check(self) -> None:
         self._request = await check_stack(self._session, self._client, self._cluster, self._request, self._resolver)
@@ -147,17 +150,20 @@ class _StackDeploy:
         await remove_networks(session, client, networks)
         await remove_data(session, client, await unused_data(client, request))
 
-    async def _wait(self) -> str:
-        """Wait for the services, and return the summary; empty if an update waits for the user."""
+    async def _wait(self) -> tuple[str, list[str]]:
+        """Wait for the services. Return the summary (empty if an update waits for the user) and the URLs' warnings."""
         results = await self._rollouts.wait()
         if (later := await self._order.find_later()) is not None and later.has_won:
             raise later.error
         await print_warnings(self._session, self._client, self._runner.changed)
         for progress in results:
             print_next_step(self._session, progress)
+        services = self._rollouts.reachable
+        self._board.activity = "checking the routes"
+        warnings = await route_warnings(self._session, self._client, services)
         if self._request.quiet or any(progress.awaits for progress in results):
-            return ""
-        return await summarize(self._board, self._client, self._request, self._rollouts.reachable, self._runner.changed)
+            return "", warnings
+        return await summarize(self._board, self._client, self._request, services, self._runner.changed), warnings
 
     async def _with_report(self, error: SwarmError) -> SwarmError:
         """Return the error with a report on what the deploy has changed, and how to undo it."""

@@ -1,13 +1,24 @@
-"""The checks of `route explain`."""
+"""The checks of `route explain`, and those that end a deploy."""
+
+import asyncio
+from types import SimpleNamespace
 
 import pytest
+from aiohttp import test_utils, web
 from msgspec.structs import replace
 
-from swarmpy.cli.route.checks import Outcome, Probes, check_route, find_routes
+from swarmpy.cli.rollout.urls import ROUTES_TIMEOUT_S, route_warnings
+from swarmpy.cli.route.checks import Outcome, Probes, UrlResult, check_route, find_routes
 from swarmpy.cli.route.group import _row
+from swarmpy.cli.route.probes import request_url
 from swarmpy.errors import SwarmError
+from swarmpy.model.node import ManagerStatus, Node, client_addresses
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from tests.support.clock import FakeClock, settle
+from tests.support.ports import free_port
 
 NODE = EdgeNodeStatus("n1", "node1", "10.0.0.1", is_connected=True, is_current=True)
 VALID = CertificateStatus("a.test", "valid", "CA", expires_at=1e6)
@@ -17,6 +28,10 @@ PROBES = Probes(("10.0.0.1",), "", {})
 
 def with_certificate(**fields):
     return {"route": replace(ROUTE, certificates=(replace(VALID, **fields),))}
+
+
+def with_response(**fields):
+    return {"probes": PROBES._replace(urls=[UrlResult("https://a.test/", **fields)])}
 
 
 def findings(route=ROUTE, nodes=(NODE,), probes=PROBES, **settings):
@@ -40,6 +55,10 @@ def test_an_idle_service_is_not_a_failure():
         ({"probes": PROBES._replace(port_errors={("10.0.0.1", 443): "timed out"})}, "warning Node", "port 443 (timed"),
         ({"nodes": (replace(NODE, problems=("port 80 is in use",)),)}, "FAILED Node", "port 80 is in use"),
         ({"nodes": (), "constraints": ("node.role==worker",)}, "FAILED Nodes", "haproxy package on a node that"),
+        (with_response(error="timed out"), "warning URL", "no response: timed out"),
+        (with_response(status=503), "warning URL", "swarmpy service logs web"),
+        (with_response(status=200, tls_error="expired"), "warning URL", "does not trust its certificate: expired"),
+        (with_response(is_loop=True), "FAILED URL", "X-Forwarded-Proto"),
         ({"http_port": 8080}, "warning Port", "connects to port 80"),
         (with_certificate(state="failed", problem="CA down", retry_at=600.0), "FAILED Cert", "10 minutes: CA down"),
         (with_certificate(state="renewal-failed", problem="limit", fix="wait"), "warning Cert", "11 days: limit; wait"),
@@ -77,3 +96,59 @@ def test_the_longest_path_and_the_exact_host_win():
     for request in [("b.test", "/"), ("c.b.test", "/y")]:
         with pytest.raises(SwarmError, match="no route"):
             find_routes(routes, *request)
+
+
+def test_dns_may_point_at_any_address_of_a_node_or_at_a_trusted_proxy():
+    node = replace(NODE, addr="203.0.113.1", other_addrs=("10.0.0.1", "2001:db8::1"))
+    probes = Probes(("10.0.0.1", "2001:db8::1", "192.0.2.1"), "", {("203.0.113.1", 80): "timed out"})
+    assert findings(nodes=(node,), probes=probes, trusted_proxies=("192.0.2.0/24",)) == []
+
+
+@pytest.mark.parametrize(
+    ("fields", "first"),
+    [
+        ({"manager": ManagerStatus(addr="203.0.113.1:2377")}, "203.0.113.1"),
+        ({"observed_addr": "203.0.113.1"}, "203.0.113.1"),
+        ({"manager": ManagerStatus(addr="node.test:2377")}, "10.0.0.1"),
+    ],
+)
+def test_behind_nat_the_public_address_comes_first(fields, first):
+    addresses = client_addresses(Node("n1", addr="10.0.0.1", **fields), ["2001:db8::1"])
+    assert (addresses[0], set(addresses)) == (first, {first, "10.0.0.1", "2001:db8::1"})
+
+
+async def test_a_redirect_that_sets_a_cookie_is_no_loop_and_another_host_is_not_requested():
+    async def respond(request):
+        if request.host.startswith("127."):
+            return web.Response()
+        if request.cookies:
+            raise web.HTTPSeeOther(request.url.with_host("127.0.0.1"))
+        raise web.HTTPFound("/", headers={"Set-Cookie": "seen=1"})
+
+    async with test_utils.RawTestServer(respond, port=free_port()) as server:
+        url = server.make_url("/").with_host("localhost")
+        assert await request_url(url) == UrlResult(str(url), 303)
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        ({}, []),
+        ({"state": "pending"}, ["a.test is still waiting for its certificate: see `swarmpy route explain a.test`"]),
+        ({"state": "failed", "problem": "limit", "fix": "wait"}, ["a.test has no valid certificate: limit; wait"]),
+    ],
+)
+async def test_a_deploy_waits_briefly_for_its_own_certificates(later, expected):
+    other = replace(with_certificate(host="b.test", problem="another stack's")["route"], service_id="s2")
+    clock, states = FakeClock(), iter([{"state": "pending"}])
+
+    async def list_routes():
+        return RouteListing((with_certificate(**next(states, later))["route"], other), (NODE,))
+
+    session, client = SimpleNamespace(clock=clock), SimpleNamespace(routes=SimpleNamespace(list=list_routes))
+    service = Service(id="s1", spec=ServiceSpec(name="web", routes=(ROUTE.spec,)))
+    async with asyncio.TaskGroup() as group:
+        warnings = group.create_task(route_warnings(session, client, [service]))
+        await settle()
+        await clock.advance(ROUTES_TIMEOUT_S + 1)
+    assert warnings.result() == [f"Warning: {text}" for text in expected]

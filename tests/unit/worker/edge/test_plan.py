@@ -104,8 +104,9 @@ def test_missing_ipv6_is_no_problem_but_a_privileged_port_is():
     def probe(listener):
         return errno.EAFNOSUPPORT if listener.address == "::" else errno.EACCES if listener.port < 1024 else 0
 
-    listeners, (problem,) = choose_listeners(("0.0.0.0", "::"), EdgeSpec(https_port=8443), [], probe)
+    listeners, problems = choose_listeners(("0.0.0.0", "::"), EdgeSpec(https_port=8443), [], probe)
     assert listeners == [Listener("0.0.0.0", 8443, tls=True)]
+    (problem,) = problems.values()
     assert "run swarmpyd as root, or choose another port with `swarmpy swarm update --route-http-port`" in problem
 
 
