@@ -57,6 +57,7 @@ _FIXES: Final[Mapping[str, str]] = {
 }
 _CHECK_SETTINGS: Final = "have an admin check the `--acme-*` settings of `swarmpy swarm update`"
 _CHECK_CA: Final = "check that the CA is up and that every manager can reach it; the order is retried automatically"
+_UNREACHABLE_CODES: Final = ("connection", "incorrectResponse", "tls", "unauthorized")
 _OPEN_STATUSES: Final = ("pending", "processing")
 
 
@@ -386,8 +387,12 @@ class AcmeClient:
         if not cause:
             return IssuanceError(f"{state}, and the CA gives no reason", _CHECK_CA, ends_order=True)
         problem = f"the CA could not validate the name: {cause.describe()}"
-        fix = _FIXES.get(cause.code, _CHECK_ZONE if self._challenge_type == challenges.DNS01.typ else _POINT_DNS)
-        return IssuanceError(problem, fix, is_transient=not is_final, ends_order=is_final)
+        uses_http = self._challenge_type == challenges.HTTP01.typ
+        fix = _FIXES.get(cause.code, _POINT_DNS if uses_http else _CHECK_ZONE)
+        is_unreachable = uses_http and cause.code in _UNREACHABLE_CODES
+        return IssuanceError(
+            problem, fix, is_transient=not is_final, ends_order=is_final, is_unreachable=is_unreachable
+        )
 
 
 def _parse_problem(body: bytes) -> Problem:

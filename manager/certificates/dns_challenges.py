@@ -32,8 +32,8 @@ log = structlog.get_logger()
 PROPAGATION_TIMEOUT_S: Final = 150.0
 """How long one attempt waits for a value. The next attempt continues with the same one."""
 CHECK_TIMEOUT_S: Final = 1800.0
-SETTLE_S: Final = 2.0
-"""The pause after a value has appeared. A CA may reach other instances of an anycast server."""
+SETTLE_S: Final = (2.0, 30.0, 90.0, 180.0)
+"""The pause after a value has appeared, by earlier failures. A CA may reach other instances of an anycast server."""
 FIRST_REMOVAL_RETRY_S: Final = 5.0
 MAX_REMOVAL_RETRY_S: Final = 300.0
 MAX_RECORDS: Final = 200
@@ -75,8 +75,8 @@ class DnsChallenges:
             raise IssuanceError(problem, f"make {own} a CNAME for a name in that zone, or use `tls=secret:NAME`")
         return name
 
-    async def publish(self, record: ChallengeRecord) -> None:
-        """Add a value, and wait until a CA would find it. Raises IssuanceError."""
+    async def publish(self, record: ChallengeRecord, failures: int) -> None:
+        """Add a value, and wait until a CA would find it: longer after more `failures`. Raises IssuanceError."""
         access = dns_access(self._store.view())
         if access is None:
             raise IssuanceError("the DNS provider was removed during the order", "wait for the next attempt")
@@ -84,7 +84,7 @@ class DnsChallenges:
             await self._store.update(partial(_store_record, zone=access.spec.zone, record=record))
             await self._run(DnsRequest(access, DnsAction.ADD, record.name, record.value))
         await self._run(DnsRequest(access, DnsAction.WAIT, record.name, record.value, PROPAGATION_TIMEOUT_S))
-        await self._clock.sleep(SETTLE_S)
+        await self._clock.sleep(SETTLE_S[min(failures, len(SETTLE_S) - 1)])
 
     def start_due_work(self, group: asyncio.TaskGroup, on_done: Callable[[], None]) -> bool:
         """Start a check or removals if they are due. Return whether more can become due as time passes."""

@@ -41,7 +41,11 @@ class Provider:
             self._client = Client(config)
         except ProviderNotAvailableError as error:
             problem = f"dns-lexicon has no provider {spec.provider}, or that needs libraries which are not installed"
-            fix = f"use one such as cloudflare, hetzner, digitalocean, desec or ovh, or {RFC_2136} for RFC 2136"
+            fix = (
+                f"use one such as cloudflare, hetzner, digitalocean, desec or ovh, or {RFC_2136} for RFC 2136; your "
+                "domain can stay where it is if you set a zone at such a provider, and make each _acme-challenge.HOST "
+                "a CNAME for a name in that zone"
+            )
             raise IssuanceError(problem, fix) from error
         # The client has replaced the domain with its own guess at the zone.
         arguments = argparse.Namespace(**self._with_defaults(options) | {"domain": spec.zone})

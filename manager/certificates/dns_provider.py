@@ -19,6 +19,7 @@ from swarmpy.aio.processes import run_process
 from swarmpy.daemon.settings import ISOLATED_PYTHON
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.model.route import AcmeDnsSpec
+from swarmpy.security.tls_client import fallback_bundle
 
 CHECK_PROVIDER: Final = "check that the DNS provider is up, and that every manager can reach it"
 _INHERITED: Final = re.compile(r"SSL_CERT_(FILE|DIR)|REQUESTS_CA_BUNDLE|(HTTPS?|NO)_PROXY", re.IGNORECASE)
@@ -81,10 +82,17 @@ DnsRunner: TypeAlias = Callable[[DnsRequest], Coroutine[Any, Any, str]]
 """Returns the result of a request, or raises IssuanceError."""
 
 
+def child_environment() -> dict[str, str]:
+    environment = {name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)}
+    if bundle := fallback_bundle():  # the providers that use XML-RPC rely on OpenSSL's default roots
+        environment["SSL_CERT_FILE"] = bundle
+    return environment | _NO_SUFFIX_LIST
+
+
 async def run_in_child(request: DnsRequest) -> str:
     """The real `DnsRunner`. The request goes through a pipe, and the child's log is dropped: it may quote secrets."""
     command = (*ISOLATED_PYTHON, "-m", "swarmpy.manager.certificates.dns_child", str(math.ceil(request.timeout_s) + 1))
-    environment = {name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)} | _NO_SUFFIX_LIST
+    environment = child_environment()
     encoded, fix = msgspec.msgpack.encode(request), "check the leader's memory and its installation of swarmpy"
     try:
         child = await run_process(*command, timeout_s=request.timeout_s, stdin=encoded, stderr=DEVNULL, env=environment)

@@ -16,6 +16,7 @@ class IssuanceError(Exception):
         is_transient: whether an early retry may succeed and does not count against a CA's limits.
         retry_after_s: the delay that the CA asked for when it refused a request, or 0.
         ends_order: whether the ACME order can no longer succeed.
+        is_unreachable: whether the CA found the host's address, but not the response to its HTTP-01 challenge.
     """
 
     def __init__(
@@ -26,7 +27,15 @@ class IssuanceError(Exception):
         is_transient: bool = False,
         retry_after_s: float = 0.0,
         ends_order: bool = False,
+        is_unreachable: bool = False,
     ) -> None:
         self.problem = "".join(char if char.isprintable() else " " for char in problem[:MAX_PROBLEM_LENGTH])
         self.fix, self.is_transient, self.retry_after_s, self.ends_order = fix, is_transient, retry_after_s, ends_order
+        self.is_unreachable = is_unreachable
         super().__init__(self.problem)
+
+    def reworded(self, problem: str, fix: str) -> IssuanceError:
+        """Return an error with another message, and the same effect on the order and its retry."""
+        return IssuanceError(
+            problem, fix, is_transient=self.is_transient, retry_after_s=self.retry_after_s, ends_order=self.ends_order
+        )

@@ -21,6 +21,7 @@ from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.needs import acme_directory
 from swarmpy.manager.certificates.rows import (
+    last_failure,
     read_secret,
     seal_key,
     store_certificate,
@@ -28,14 +29,21 @@ from swarmpy.manager.certificates.rows import (
     unseal_key,
     update_row,
 )
-from swarmpy.manager.certificates.schedule import renewal_time
+from swarmpy.manager.certificates.schedule import is_http_fallback_due, renewal_time
 from swarmpy.manager.policy.routes import edge_settings
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
-from swarmpy.model.certificate import ACME_ACCOUNT, Certificate, ChallengeRecord, IssuerKey, PendingOrder
+from swarmpy.model.certificate import (
+    ACME_ACCOUNT,
+    Certificate,
+    ChallengeRecord,
+    IssuanceFailure,
+    IssuerKey,
+    PendingOrder,
+)
 from swarmpy.model.route_status import EdgeNodeStatus
 from swarmpy.security.server_certificates import ServerCertificate, parse_bundle
 from swarmpy.security.x509 import new_key_pem
@@ -108,8 +116,9 @@ class AcmeOrders:
 
     async def attempt(self, host: str, source: str, settings: AcmeSettings, settings_digest: str) -> None:
         """Try once to get a certificate, and store it or the failure. Raises SwarmError only if the store does."""
+        last = last_failure(self._store.view(), host, source, settings_digest)
         try:
-            issued = await self._obtain(host, source, settings)
+            issued = await self._obtain(host, source, settings, last)
         except IssuanceError as error:
             log.warning("certificate_failed", host=host, reason=error.problem)
             self._account_urls.clear()  # the CA may have lost the account
@@ -130,12 +139,59 @@ class AcmeOrders:
             for row in rows:
                 yield row, await self._call(api.renewal_window, row.chain_pem)
 
-    async def _obtain(self, host: str, source: str, settings: AcmeSettings) -> ServerCertificate:
+    async def _obtain(
+        self, host: str, source: str, settings: AcmeSettings, last: IssuanceFailure | None
+    ) -> ServerCertificate:
+        """Get a certificate with DNS-01 if the host can use it, and with HTTP-01 if not, or if that keeps failing."""
         if settings.eab_kid and not settings.eab_key:
             problem = "the secret for the external account binding is missing or empty"
             raise IssuanceError(problem, "put the CA's HMAC key into the secret of `--acme-eab-secret`")
-        account_key = await self._account_key()
-        record_name = await self.dns.locate(host)
+        order = partial(self._run_order, host, source, settings, await self._account_key())
+        revision = self._edge.edge_revision()
+        try:
+            if record_name := await self.dns.locate(host):
+                return await order(record_name, last.count if last else 0)
+        except IssuanceError as error:
+            nodes = self._edge.edge_nodes(revision)
+            can_use_http = not host.startswith("*.") and any(node.is_current for node in nodes)
+            if not can_use_http or not is_http_fallback_due(last, error, self._clock.now()):
+                raise
+            log.warning("dns_challenge_failed", host=host, reason=error.problem)
+            if error.ends_order:
+                await self._store.update(lambda tx: update_row(tx, host, order=None))
+            try:
+                return await order()
+            except IssuanceError as http_error:  # expected for a private host, so the user must fix DNS-01
+                log.info("http_fallback_failed", host=host, reason=http_error.problem)
+                raise http_error.reworded(error.problem, error.fix) from http_error
+        try:
+            return await order()
+        except IssuanceError as error:
+            self._raise_for_closed_port(host, error)
+            raise
+
+    def _raise_for_closed_port(self, host: str, error: IssuanceError) -> None:
+        """Raise a more exact error if a node lacks the HTTP port.
+
+        This is not checked before the order, because the program that has the port may pass the challenge on.
+        """
+        port = edge_settings(self._store.view()).http_port
+        names = sorted(node.name for node in self._edge.edge_nodes(0) if port in node.closed_ports)
+        if names and error.is_unreachable:
+            problem = f"port {port} could not be opened on {', '.join(names[:5])}, and {error.problem}"
+            fix = f"stop the program that uses it (`ss -ltnp` there names it), then run `swarmpy route renew {host}`"
+            raise error.reworded(problem, fix) from error
+
+    async def _run_order(
+        self,
+        host: str,
+        source: str,
+        settings: AcmeSettings,
+        account_key: bytes,
+        record_name: str = "",
+        failures: int = 0,
+    ) -> ServerCertificate:
+        """Place or continue an order: with DNS-01 at `record_name`, or with HTTP-01 if that is empty."""
         if not record_name:
             await self._wait_for_nodes()
         with closing(await self._call(self._connect, settings, account_key)) as api:
@@ -143,7 +199,7 @@ class AcmeOrders:
                 self._account_urls = {settings: await self._call(api.log_in, self._account_urls.get(settings, ""))}
             url, key_pem = await self._open_order(api, host, source)
             if record_name and (value := await self._call(api.use_dns_challenge, url)):
-                await self.dns.publish(ChallengeRecord(record_name, value, host, url))
+                await self.dns.publish(ChallengeRecord(record_name, value, host, url), failures)
             chain_pem = await self._complete_order(api, url, host, key_pem)
         try:
             issued = parse_bundle(chain_pem + b"\n" + key_pem)

@@ -65,6 +65,13 @@ def store_failure(tx: Transaction, host: str, source: str, error: IssuanceError,
     update_row(tx, host, failure=failure, order=None if ends_order else row.order)
 
 
+def last_failure(view: StoreView, host: str, source: str, settings: str) -> IssuanceFailure | None:
+    """Return a host's last failure, unless its source or the settings have changed since."""
+    row = view.get(CERTIFICATES, host)
+    failure = None if row is None else row.failure
+    return failure if failure and failure.source == source and failure.settings in ("", settings) else None
+
+
 def next_failure(
     last: IssuanceFailure | None, source: str, error: IssuanceError, settings: str, now: float
 ) -> IssuanceFailure:

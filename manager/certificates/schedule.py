@@ -8,6 +8,7 @@ from typing import Final
 
 from swarmpy.backoff import exponential_s
 from swarmpy.manager.certificates.acme_api import RenewalWindow
+from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.needs import ACME_PREFIX, Need
 from swarmpy.model.certificate import Certificate, IssuanceFailure, PendingOrder
 from swarmpy.model.route import TlsMode
@@ -83,6 +84,17 @@ def next_window_check(window: RenewalWindow, renew_at: float, now: float) -> flo
 def is_order_stuck(order: PendingOrder, failure: IssuanceFailure, now: float) -> bool:
     """Return whether to give up an order after a failed attempt. A CA may keep a hopeless one open for months."""
     return now - (order.placed_at or failure.since) >= MAX_ORDER_AGE_S
+
+
+def is_http_fallback_due(last: IssuanceFailure | None, error: IssuanceError, now: float) -> bool:
+    """Return whether to try HTTP-01 now that DNS-01 has failed with `error`, after the failure `last`.
+
+    For a private host that is a failed validation, which CAs limit, so only every third attempt does it. It also ends
+    the order, so a value that may still be on its way to the name servers gets an hour.
+    """
+    if last is None or error.retry_after_s or (last.count + 1) % 3:
+        return False
+    return not error.is_transient or now - last.since >= HOUR_S
 
 
 def replacement_time(valid_from: float, expires_at: float) -> float:

@@ -42,17 +42,18 @@ def client_context(
         context.verify_mode = ssl.CERT_NONE
     elif ca_file or ca_pem is not None:
         context.load_verify_locations(cafile=ca_file or None, cadata=ca_pem)
+    elif bundle := fallback_bundle():
+        context.load_verify_locations(bundle)
     else:
-        _load_system_roots(context)
+        context.load_default_certs()
     if cert_file:
         context.load_cert_chain(cert_file, key_file or None)
     return context
 
 
-def _load_system_roots(context: ssl.SSLContext) -> None:
-    """Load OpenSSL's default roots. The release archive's OpenSSL has none, so it takes the distribution's."""
+def fallback_bundle() -> str:
+    """Return the distribution's file of roots if OpenSSL has no default ones, as in the release archive; else ""."""
     paths = ssl.get_default_verify_paths()
     if paths.cafile or paths.capath or os.environ.keys() & {paths.openssl_cafile_env, paths.openssl_capath_env}:
-        context.load_default_certs()
-    elif bundle := next(filter(os.path.exists, SYSTEM_BUNDLES), None):
-        context.load_verify_locations(bundle)
+        return ""
+    return next(filter(os.path.exists, SYSTEM_BUNDLES), "")

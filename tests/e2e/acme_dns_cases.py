@@ -96,6 +96,7 @@ async def test_the_setting_is_tested_before_it_is_stored(rig):
 
     refusals = {
         "has no provider rfc2136": update("rfc2136", ZONE, "dns"),
+        "a CNAME for a name in that zone": update("route53", ZONE, "dns"),
         f"www.{ZONE} is not a DNS zone": update("ddns", f"www.{ZONE}", "dns"),
         "refused to add the TXT record": update("ddns", ZONE, "reader"),
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import ssl
 import time
 
@@ -113,3 +114,28 @@ async def test_a_forced_renewal_succeeds_only_once_the_new_certificate_is_served
         failed = await node.cli("route", "renew", "shop.test", check=False)
         assert (failed.status, "closed today" in failed.err) == (1, True)
         assert await served_certificate(node.address, https, "shop.test", context) == second
+
+
+async def test_a_taken_http_port_is_named_by_the_deploy_and_by_the_certificates_issue(tmp_path):
+    http, https = free_port(), free_port()
+    spec = replace(SLOW_HEARTBEAT_SPEC, edge=EdgeSpec(http_port=http, https_port=https))
+    shop = {
+        "command": WHOAMI,
+        "deploy": {"update_config": {"monitor": "1ms"}},
+        "x-swarmpy": {"runtime": "process", "routes": [f"shop.test:{TARGET}"]},
+    }
+    (tmp_path / "stack.yaml").write_text(json.dumps({"services": {"shop": shop}}))
+    async with Cluster(spec=spec) as cluster, run_pebble(tmp_path, cluster[0].address, http) as ca:
+        node = cluster.manager
+        await use_ca(node, ca, tmp_path)
+
+        async def find_issue():
+            issues = await node.client.cluster.issues()
+            return next((one for one in issues if one.condition == "certificate_failed"), None)
+
+        async with await asyncio.start_server(lambda _, writer: writer.close(), node.address, http):
+            deployed = await node.cli("stack", "deploy", "-c", str(tmp_path / "stack.yaml"), "s")
+            assert f"cannot listen on port {http}" in deployed.err
+            issue = await until(find_issue, what="the order has failed")
+        assert issue.cause.startswith(f"port {http} could not be opened on ")
+        assert "then run `swarmpy route renew shop.test`" in issue.fix

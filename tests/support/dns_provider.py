@@ -50,8 +50,8 @@ class FakeDns:
             self.values.pop(key, None)
         return ""
 
-    def shows(self, name: str, value: str) -> bool:
-        return self.values.get((name, value), float("inf")) <= self.clock.monotonic()
+    def shows(self, name: str, value: str, lag_s: float = 0.0) -> bool:
+        return self.values.get((name, value), float("inf")) + lag_s <= self.clock.monotonic()
 
 
 class FakeCa:
@@ -63,6 +63,7 @@ class FakeCa:
         self.missed: list[str] = []
         self.refused: set[str] = set()
         self.unreachable: set[str] = set()
+        self.lag_s = 0.0  # how much later than the managers it sees a value
 
     def connect(self, *_: object) -> _Client:
         return _Client(self)
@@ -90,7 +91,9 @@ class _Client:
 
     def advance_order(self, url, host, key_pem):
         ca, name = self._ca, f"_acme-challenge.{host.removeprefix('*.')}"
-        if (self._uses_dns or host in ca.unreachable) and not ca.dns.shows(name, f"value-of-{url}"):
+        if not self._uses_dns and host in ca.unreachable:
+            raise IssuanceError("no response on port 80", "check DNS", ends_order=True, is_unreachable=True)
+        if self._uses_dns and not ca.dns.shows(name, f"value-of-{url}", ca.lag_s):
             ca.missed.append(host)
             raise IssuanceError("no TXT record", "check the zone", ends_order=True)
         return OrderProgress(chain_pem=certificate_for_key(ca.root, key_pem, host, ca.clock.now(), 90 * DAY_S))

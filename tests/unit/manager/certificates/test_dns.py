@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 import subprocess
 import sys
 from contextlib import asynccontextmanager
@@ -15,7 +16,7 @@ from swarmpy.api.v1 import edge_pb2
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.certificates.dns_credentials import parse_credentials
-from swarmpy.manager.certificates.dns_provider import DnsAction
+from swarmpy.manager.certificates.dns_provider import DnsAction, child_environment
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.loop import CertificateLoop
 from swarmpy.manager.certificates.orders import AcmeOrders
@@ -40,12 +41,13 @@ class Rig:
         self.store, self.clock = store, FakeClock(1.8e9)
         self.dns = FakeDns(self.clock)
         self.ca, self.is_served = FakeCa(self.clock, self.dns), True
+        self.closed_ports = ()
 
     def edge_revision(self):
         return 1
 
     def edge_nodes(self, revision):
-        return [EdgeNodeStatus(node_id="n", name="n", is_current=self.is_served)]
+        return [EdgeNodeStatus(node_id="n", name="n", is_current=self.is_served, closed_ports=self.closed_ports)]
 
     @asynccontextmanager
     async def leading(self):
@@ -62,6 +64,10 @@ class Rig:
             await settle()
             await self.clock.advance(step_s)
         await settle()
+
+    async def wait_minutes(self, minutes):
+        for _ in range(minutes):
+            await self.wait(54)
 
     async def set_provider(self, *wildcards):
         await set_settings(self.store, replace(WITHOUT_DNS, acme_dns=AcmeDnsSpec("fake", APEX, "dns", wildcards)))
@@ -116,7 +122,7 @@ async def test_a_host_that_its_record_would_hide_uses_dns_only_after_http_has_fa
         rig.dns.actions.clear()
         await rig.route(PREVIEW, "www.example.test")
         assert (list(rig.served()), DnsAction.ADD in rig.dns.actions) == (["www.example.test"], False)
-        await rig.wait(60)
+        await rig.wait_minutes(2)
     assert PREVIEW in rig.served()
 
 
@@ -207,8 +213,66 @@ async def test_a_value_that_takes_several_attempts_to_appear_needs_one_order(rig
         await rig.route(APEX)
         await rig.wait(150)
         assert "not on ns1" in rig.status(APEX).problem
-        await rig.wait(100)
+        await rig.wait_minutes(3)
     assert (rig.served(), rig.ca.orders, rig.ca.missed) == ({APEX: APEX}, [APEX], [])
+
+
+async def test_each_failure_gives_the_value_longer_to_reach_the_ca(rig):
+    rig.ca.lag_s = 85
+    async with rig.leading():
+        await rig.route(WILDCARD)
+        await rig.wait_minutes(10)
+    assert (rig.served(), rig.ca.missed) == ({WILDCARD: WILDCARD}, [WILDCARD] * 2)
+
+
+@pytest.mark.parametrize("problem", ["status 401", "no TXT record"])
+async def test_http_is_tried_after_three_failures_and_does_not_hide_their_cause(rig, problem):
+    rig.ca.unreachable, rig.ca.lag_s = {PREVIEW}, DAY_S
+    if problem == "status 401":
+        rig.dns.tokens.clear()
+    async with rig.leading():
+        await rig.route(APEX, PREVIEW, f"*.{PREVIEW}")
+        await rig.wait_minutes(3)
+        assert rig.served() == {}
+        await rig.wait_minutes(7)
+    assert (rig.served(), rig.status(PREVIEW).problem) == ({APEX: APEX}, problem)
+
+
+async def test_http_does_not_end_the_order_of_a_private_host_whose_value_is_on_its_way(rig):
+    rig.ca.unreachable, rig.dns.delay_s = {APEX}, 700
+    async with rig.leading():
+        await rig.route(APEX)
+        await rig.wait_minutes(18)
+    assert (rig.served(), rig.ca.orders) == ({APEX: APEX}, [APEX])
+
+
+async def test_http_is_tried_once_the_provider_has_been_down_for_an_hour(rig):
+    rig.dns.is_down = True
+    async with rig.leading():
+        await rig.route(APEX)
+        for _ in range(3):
+            await rig.wait(days=0.05)
+    assert rig.served() == {APEX: APEX}
+
+
+@pytest.mark.parametrize(("port", "cause"), [(80, "port 80 could not be opened on n, and no resp"), (443, "no resp")])
+async def test_a_taken_http_port_is_the_cause_of_a_failed_validation(rig, port, cause):
+    await set_settings(rig.store, WITHOUT_DNS)
+    rig.closed_ports, rig.ca.unreachable = (port,), {PREVIEW}
+    async with rig.leading():
+        await rig.route(APEX, PREVIEW)
+    (issue,) = rig.issues().values()
+    assert (issue.cause.startswith(cause), "DNS" in issue.fix) == (True, port != 80)
+    assert APEX in rig.served(), "the program on that port may pass the challenge on"
+
+
+@pytest.mark.parametrize("own", ["", "/own.pem"])
+def test_providers_get_the_systems_roots_if_python_has_none(monkeypatch, own):
+    paths = ssl.get_default_verify_paths()._replace(cafile=None, capath=None)
+    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
+    monkeypatch.setattr("swarmpy.security.tls_client.SYSTEM_BUNDLES", (__file__,))
+    monkeypatch.setattr(os, "environ", {"SSL_CERT_FILE": own} if own else {})
+    assert child_environment()["SSL_CERT_FILE"] == (own or __file__)
 
 
 async def test_a_removal_is_retried(rig):
