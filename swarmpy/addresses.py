@@ -20,6 +20,10 @@ ECHO_PORT: Final = PROBE_PORTS[-1]
 """The UDP port at which a node acknowledges the datagrams that test the path MTU."""
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
+IPV6_CLIENT_ADDRESS: Final = ipaddress.IPv4Address("192.88.99.1")
+"""The source that tasks see for public IPv6 clients: the retired address of 6to4 relays, which is not private."""
+IPV6_CLIENT_TOS: Final = 7 << 2
+"""The DSCP, from the pool for local use, that tells a task's node that the load balancer connects for such a client."""
 _PRIVATE_RANGES: Final = tuple(
     map(ipaddress.ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )

@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from swarmpy.addresses import IPV6_CLIENT_TOS
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import Backend
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute
 from swarmpy.worker.dataplane.proxy.deadlines import ExpiryQueue
-from swarmpy.worker.dataplane.proxy.pool import BackendPool, DatagramClient, PooledBackend, ServiceProxyState
+from swarmpy.worker.dataplane.proxy.pool import (
+    BackendPool,
+    DatagramClient,
+    PooledBackend,
+    ServiceProxyState,
+    client_tos,
+)
 from swarmpy.worker.dataplane.proxy.proxy_socket import ProxySocket
 from swarmpy.worker.dataplane.proxy.reactor import BROKEN, WRITABLE, EpollReactor, Socket
 
@@ -80,6 +88,13 @@ class BalancerState:
             self.left.set()
 
 
+def _peer_tos(sock: Socket) -> int:
+    try:
+        return client_tos(sock.getpeername()[0])
+    except OSError:  # the client has reset the connection, but what it sent can still be read
+        return IPV6_CLIENT_TOS
+
+
 class PendingConnect:
     """A non-blocking connect to a backend that is still in progress."""
 
@@ -113,6 +128,7 @@ class ProxyConnection:
     __slots__ = (
         "_dial",
         "_mark_in_bytes",
+        "_tos",
         "client",
         "closed",
         "held_since_s",
@@ -138,6 +154,8 @@ class ProxyConnection:
         self.held_since_s = 0.0
         self._dial: PendingConnect | None = None
         self._mark_in_bytes = 0
+        # With the PROXY protocol, the task has the client's address, and must recognize the node as its sender.
+        self._tos = _peer_tos(sock) if sock.family == socket.AF_INET6 and not preamble else 0
         pool.active += 1
         pool.connections += 1
         pool.service.clients.add(self, shared.clock.monotonic())
@@ -162,7 +180,7 @@ class ProxyConnection:
             if member is None:
                 self._hold(now_s)
                 return
-            sock, code = member.open_socket(has_bytes=self._has_bytes())
+            sock, code = member.open_socket(has_bytes=self._has_bytes(), tos=self._tos)
             if sock is not None:
                 break
             if code in OUT_OF_DESCRIPTORS:

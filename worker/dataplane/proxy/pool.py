@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
+from swarmpy.addresses import IPV6_CLIENT_TOS
 from swarmpy.model.endpoints import Backend, TargetPort, Transport, backends_for
 from swarmpy.model.stats_report import Traffic
 from swarmpy.model.weights import weighted_cycle
@@ -84,6 +85,11 @@ def set_no_pacing(sock: Socket) -> None:
             return  # Reno is unavailable in this kernel or container; the default works too
 
 
+def client_tos(address: str) -> int:
+    """Return the type of service for a client's packets to its backend. It marks public IPv6 clients (2000::/3)."""
+    return IPV6_CLIENT_TOS if address.find(":") == len("2000") and address[0] in "23" else 0
+
+
 class PooledBackend:
     """One backend of a pool, with its connections and counters.
 
@@ -155,11 +161,12 @@ class PooledBackend:
             errors=now[2] - before[2],
         )
 
-    def open_socket(self, *, has_bytes: bool) -> tuple[Socket | None, int]:
+    def open_socket(self, *, has_bytes: bool, tos: int = 0) -> tuple[Socket | None, int]:
         """Start a non-blocking connect. Return `(socket, 0)`, or `(None, errno)` on failure.
 
         Args:
             has_bytes: data will be sent right after connecting, so the handshake's final ACK can ride on it.
+            tos: see `client_tos`.
         """
         try:
             sock = Socket(self.family, _STREAM)
@@ -168,6 +175,8 @@ class PooledBackend:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if has_bytes:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
+        if tos:
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
         if self.loopback:
             set_no_pacing(sock)
         else:
@@ -180,9 +189,11 @@ class PooledBackend:
         sock.close()
         return None, code
 
-    def open_datagram_socket(self) -> socket.socket:
+    def open_datagram_socket(self, tos: int = 0) -> socket.socket:
         """Return a UDP socket connected to the backend, for one client's flow. Raises OSError on failure."""
         sock = socket.socket(self.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        if tos:
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
         if self.source:
             self._bind(sock)
         try:
@@ -193,7 +204,7 @@ class PooledBackend:
         if sock.getsockname() == sock.getpeername():
             # A local backend's port was free, and the kernel picked it: the flow would answer itself and hold the port.
             with sock:
-                return self.open_datagram_socket()
+                return self.open_datagram_socket(tos)
         return sock
 
     def _bind(self, sock: Socket) -> None:

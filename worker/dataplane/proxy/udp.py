@@ -16,7 +16,7 @@ import structlog
 from swarmpy.model.endpoints import WAKE_TIMEOUT_S, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, BalancerState
-from swarmpy.worker.dataplane.proxy.pool import BackendPool, PooledBackend
+from swarmpy.worker.dataplane.proxy.pool import BackendPool, PooledBackend, client_tos
 
 log = structlog.get_logger()
 
@@ -288,7 +288,7 @@ class UdpRelay:
             pool.refused += 1
             return None
         try:
-            sock = member.open_datagram_socket()
+            sock = member.open_datagram_socket(client_tos(client[0]))
         except OSError as error:
             pool.refused += 1
             if error.errno in OUT_OF_DESCRIPTORS:

@@ -7,6 +7,7 @@ from typing import Final
 
 from swarmpy.worker.machine.netfilter.expressions import (
     CT_STATUS_DNAT,
+    FIB_SOURCE,
     FIRST_REGISTER,
     FIRST_WORD,
     LOCAL_ADDRESS,
@@ -139,6 +140,15 @@ def _any_bit(key: ConntrackKey, bits: int) -> Expressions:
 
 def destination_local() -> Expressions:
     return RoutingTableLookup(), CompareRegister(native(LOCAL_ADDRESS))
+
+
+def source_local() -> Expressions:
+    return RoutingTableLookup(flags=FIB_SOURCE), CompareRegister(native(LOCAL_ADDRESS))
+
+
+def type_of_service(value: int) -> Expressions:
+    """Match the DSCP bits of that byte."""
+    return LoadPacketBytes(PacketHeaderLayer.NETWORK, 1, 1), MaskRegister(b"\xfc"), CompareRegister(bytes((value,)))
 
 
 def protocol(number: int) -> Expressions:

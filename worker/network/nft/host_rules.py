@@ -10,7 +10,8 @@ Each task has its own veth pair, whose host end starts with the node's prefix, a
     output       DNAT of published ports for locally generated packets
     forward      accepts published ports and blocks all other traffic to and between tasks, except between
                  standalone containers on the default bridge
-    postrouting  masquerades egress traffic, and connections whose replies would otherwise bypass the host
+    postrouting  masquerades egress traffic, and connections whose replies would otherwise bypass the host; gives the
+                 load balancers' IPv6 clients a source address that is not private
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import Final, Literal
 
-from swarmpy.addresses import VXLAN_PORT
+from swarmpy.addresses import IPV6_CLIENT_ADDRESS, IPV6_CLIENT_TOS, VXLAN_PORT
 from swarmpy.worker.machine.netfilter.batch import (
     MessageType,
     NetfilterHook,
@@ -40,6 +41,7 @@ from swarmpy.worker.machine.netfilter.expressions import (
     FIRST_WORD,
     CompareRegister,
     DestinationNat,
+    LoadConstant,
     LoadPacketBytes,
     LoadPacketMetadata,
     MaskRegister,
@@ -47,6 +49,7 @@ from swarmpy.worker.machine.netfilter.expressions import (
     NftSetLookup,
     PacketHeaderLayer,
     PacketMetadataKey,
+    SourceNat,
 )
 from swarmpy.worker.machine.netfilter.matches import (
     LOAD_DESTINATION,
@@ -69,13 +72,15 @@ from swarmpy.worker.machine.netfilter.matches import (
     out_interface,
     protocol,
     source,
+    source_local,
     source_within,
     to_loopback,
+    type_of_service,
 )
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.snapshot import PrivatePort
 
-LAYOUT: Final = 7
+LAYOUT: Final = 8
 """Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
 
 ANY_ADDRESS: Final = IPv4Address(0)
@@ -268,6 +273,10 @@ def _add_postrouting(batch: NftBatch, table: str, links: EgressConfig) -> None:
     batch.add_rule(table, chain, *from_loopback(), *out_interface(links.prefix), Masquerade())
     # A task whose default route is a LAN router would otherwise send its replies there.
     batch.add_rule(table, chain, destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade())
+    # The mark counts only from a node, or any client could hide its address. Outside a swarm, no nodes are listed.
+    marked = (*type_of_service(IPV6_CLIENT_TOS), *out_interface(links.prefix))
+    for from_node in ((source(), NftSetLookup(NODES)), source_local()):
+        batch.add_rule(table, chain, *marked, *from_node, LoadConstant(IPV6_CLIENT_ADDRESS.packed), SourceNat())
 
 
 def port_key(publication: HostPortForward) -> HostPortKey:
