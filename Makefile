@@ -15,7 +15,7 @@ JOBS ?= 6
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help dev demo unit test check format docs reference proto sim sim-planted ci-faults faults trial qualify guide platforms bench e2e wheel lock archive try-arm clean
+.PHONY: help dev demo unit test check format docs reference proto sim sim-planted ci-faults faults trial apps qualify guide platforms bench e2e wheel lock archive try-arm clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -93,7 +93,11 @@ faults: $(STAMP) ## Run fault injection for MINUTES=60 (SEED=7 sets the first se
 trial: $(STAMP) ## As root, run examples/production through releases and failures (EVENTS="drain power-loss" selects some)
 	@$(BIN)/python -m scripts.trial $(EVENTS)
 
-qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEED=7, STAGES="upgrade soak events rebuild benchmarks")
+apps: $(STAMP) ## As root, compare real applications under Compose and swarmpy (PROJECTS="redis wiki" and EVENTS=reboot select some)
+	@$(BIN)/python -m scripts.apps $(PROJECTS) --events $(EVENTS) --sides $(SIDES) $(if $(COMMIT),--commit $(COMMIT)) \
+		$(if $(filter-out 0,$(KEEP)),--keep)
+
+qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEED=7, STAGES="upgrade soak events rebuild apps benchmarks")
 	@$(BIN)/python -m scripts.qualify $(STAGES) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(ARCHIVE),--archive $(ARCHIVE)) $(if $(LAST_ARCHIVE),--last-archive $(LAST_ARCHIVE))
 

@@ -52,6 +52,7 @@ nav:
       - Services:
           - reference/stack-files.md
           - reference/project-files.md
+          - reference/compose.md
           - reference/tasks.md
           - reference/canaries.md
           - reference/autoscaling.md

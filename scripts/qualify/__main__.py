@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from scripts.apps.comparison import SIDES, Comparison, require_machine
 from scripts.cluster import ROOT
 from scripts.cluster.sandbox import isolated_run
 from scripts.qualify import archives
@@ -42,6 +43,7 @@ STAGES: Final = {
     "soak": "run random operations and faults on that cluster",
     "events": "convert it to the mesh, and replace its managers under autolock, with power cuts",
     "rebuild": "destroy all hosts, and rebuild the swarm with the guide's commands",
+    "apps": "compare real applications under Docker Compose and under the checkout",
     "benchmarks": "compare the headline ratios with the recorded ones, and update docs/figures.md",
 }
 _CLUSTER_STAGES: Final = frozenset({"upgrade", "soak", "events", "rebuild"})
@@ -79,7 +81,7 @@ def main() -> int:
 
 
 def _run(args: argparse.Namespace, report: Report, output: Path) -> None:
-    if report.stages != ["benchmarks"]:
+    if {"archive", *_CLUSTER_STAGES}.intersection(report.stages):
         with _machine(fcntl.LOCK_SH):
             new = archives.candidate(_git("rev-parse", "HEAD"), args.archive)
             report.archive = f"{new.manifest.file_name}, SHA-256 {new.sha256}"
@@ -88,6 +90,12 @@ def _run(args: argparse.Namespace, report: Report, output: Path) -> None:
                 first = archives.last_release(args.last_archive) if "upgrade" in report.stages else new
                 images.base_layer()
                 asyncio.run(_run_cluster(report, first, new, args.minutes, output))
+    if "apps" in report.stages:
+        with _machine(fcntl.LOCK_SH):
+            comparison = Comparison(output / "apps", sides=SIDES)
+            comparison.run()
+            verdict = comparison.verdict()
+            report.outcomes["apps"] = Outcome(verdict.table, verdict.failures)
     if "benchmarks" in report.stages:
         with _machine(fcntl.LOCK_EX):
             report.outcomes["benchmarks"] = run_benchmarks(output)
@@ -127,6 +135,8 @@ def _check_machine(stages: list[str]) -> None:
         sys.exit("the qualification needs root, for containers and network namespaces")
     if _CLUSTER_STAGES.intersection(stages):
         require_programs()
+    if "apps" in stages:
+        require_machine()
     needed = (pair for stage in stages for pair in _PACKAGES.get(stage, {}).items())
     if missing := [package for program, package in needed if not shutil.which(program)]:
         sys.exit(f"the qualification needs more programs: apt-get install {' '.join(missing)}")

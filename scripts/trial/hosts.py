@@ -23,10 +23,14 @@ _VISITORS: Final = 100
 _STORAGE: Final = 101
 """The number of the machine that stores the backups."""
 # Each boot has its own mount namespace, so the host's mounts disappear with its processes, and its own boot id.
-_BOOT: Final = """
+BOOT: Final = """
 mount --bind "$TRIAL_ROOT/$SWARMPY_HOSTNAME.boot-id" /proc/sys/kernel/random/boot_id
 exec "$@"
 """
+
+
+def new_boot_id(root: Path, node: Node) -> None:
+    (root / f"{node.name}.boot-id").write_text(f"{uuid.uuid4()}\n")
 
 
 class Hosts(Cluster):
@@ -39,7 +43,7 @@ class Hosts(Cluster):
             spec=ClusterSpec(mesh=MeshSpec() if mesh else None),
             network=self._namespaces,
             options=(*STOP_TASKS, "--containerd", ""),
-            wrap=("unshare", "--mount", "sh", "-ec", _BOOT, "sh"),
+            wrap=("unshare", "--mount", "sh", "-ec", BOOT, "sh"),
             sources=sources,
         )
         self.root.chmod(0o711)
@@ -53,7 +57,7 @@ class Hosts(Cluster):
     def new_node(self, *, name: str = "") -> Node:
         node = super().new_node(name=name)
         self.disk(node).create()
-        self._new_boot_id(node)
+        new_boot_id(self.root, node)
         return node
 
     @contextlib.asynccontextmanager
@@ -118,7 +122,7 @@ class Hosts(Cluster):
         """Boot hosts with nothing but the contents of their disks."""
         for node in nodes:
             self._namespaces.reset(self._number(node))
-            self._new_boot_id(node)
+            new_boot_id(self.root, node)
             node.start()
         for node in nodes:
             await node.ready()
@@ -143,9 +147,6 @@ class Hosts(Cluster):
         node.power_off()
         disk.unmount()
         disk.mount()
-
-    def _new_boot_id(self, node: Node) -> None:
-        (self.root / f"{node.name}.boot-id").write_text(f"{uuid.uuid4()}\n")
 
     def _number(self, node: Node) -> int:
         return self.nodes.index(node) + 1

@@ -39,6 +39,11 @@ class DockerRegistry:
     def url(self) -> str:
         return f"http://{self.host}"
 
+    @property
+    def storage(self) -> Path:
+        """The directory with `blobs` and `repositories`."""
+        return self._directory / "data/docker/registry/v2"
+
     def __enter__(self) -> Self:
         self._directory = Path(tempfile.mkdtemp(prefix="registry-"))
         self.host = f"{self._location.address}:{self._port or free_port()}"

@@ -1,0 +1,149 @@
+"""The projects. Their files are in tests/testdata/apps/projects, and each passes the variable TZ to a service."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from scripts.apps import probes
+from scripts.apps.images import DATA
+
+
+@dataclass(frozen=True)
+class Release:
+    """The change that gives a service a new image: an edit of one of the project's files, or else a push."""
+
+    service: str
+    old: str = ""
+    new: str = ""
+    file: str = "compose.yaml"
+
+
+@dataclass(frozen=True)
+class Project:
+    """A Compose project.
+
+    Args:
+        port: the published port, which no other project has.
+        probes: by the name of their check.
+        database: the service with the data, which only its own changes should restart.
+        has_version: whether `/version` returns the release of its code.
+    """
+
+    name: str
+    summary: str
+    port: int
+    probes: Mapping[str, probes.Probe]
+    release: Release
+    database: str = ""
+    has_version: bool = False
+
+    @property
+    def source(self) -> Path:
+        return DATA / "projects" / self.name
+
+
+_NOTES: Final = {"data": probes.Http()}
+_ROWS: Final = {"data": probes.Postgres()}
+PROJECTS: Final = (
+    Project(
+        "pg-import",
+        "PostgreSQL with a health check and a long import",
+        5433,
+        _ROWS,
+        Release("db", "postgres:15", "postgres:15-bookworm"),
+        database="db",
+    ),
+    Project(
+        "django",
+        "Django, built, with a migration, PostgreSQL, nginx and uploads",
+        8002,
+        _NOTES | {"uploads": probes.Http("/uploads", "/media/")},
+        Release("web", "release 1", "release 2", "app/notes/urls.py"),
+        database="db",
+        has_version=True,
+    ),
+    Project(
+        "wordpress",
+        "WordPress with MariaDB",
+        8001,
+        {"data": probes.WordPressPosts(), "uploads": probes.WordPressUploads()},
+        Release("wordpress", "wordpress:6", "wordpress:6.1"),
+        database="db",
+    ),
+    Project("celery", "Celery with RabbitMQ", 8003, _NOTES, Release("web"), database="rabbitmq", has_version=True),
+    Project(
+        "express",
+        "Node, built, with its source mounted, a log there, and Redis",
+        3000,
+        _NOTES,
+        Release("app", "release 1", "release 2", "server.js"),
+        database="redis",
+        has_version=True,
+    ),
+    Project(
+        "mongo", "MongoDB and its API, without `restart`", 8004, _NOTES, Release("api"), database="db", has_version=True
+    ),
+    Project(
+        "pg-built",
+        "an image built from PostgreSQL's, without `volumes`",
+        5434,
+        _ROWS,
+        Release("db", "text text", "text text NOT NULL", "schema.sql"),
+        database="db",
+    ),
+    Project(
+        "pg-latest",
+        "PostgreSQL without a tag, while a new major version appears",
+        5432,
+        _ROWS,
+        Release("db", "image: postgres", "image: postgres:15"),
+        database="db",
+    ),
+    Project(
+        "redis",
+        "Redis without `volumes`",
+        6379,
+        {"data": probes.Redis()},
+        Release("redis", "redis:7", "redis:7.0"),
+        database="redis",
+    ),
+    Project(
+        "prometheus",
+        "Prometheus with its configuration mounted",
+        9090,
+        {"data": probes.Prometheus()},
+        Release("prometheus", ":latest", ":v2.42.0"),
+        database="prometheus",
+    ),
+    Project(
+        "mosquitto",
+        "Mosquitto, which writes its passwords to its mounted configuration",
+        1883,
+        {"data": probes.Mqtt()},
+        Release("mosquitto", "mosquitto:2", "mosquitto:2.0"),
+        database="mosquitto",
+    ),
+    Project(
+        "node-red",
+        "Node-RED",
+        1880,
+        {"data": probes.NodeRed()},
+        Release("node-red", ":latest", ":3.1"),
+        database="node-red",
+    ),
+    Project(
+        "wiki",
+        "SQLite in a volume, and code under the image's VOLUME",
+        8007,
+        _NOTES,
+        Release("app"),
+        database="app",
+        has_version=True,
+    ),
+    Project("guestbook", "SQLite among the container's own files", 8006, _NOTES, Release("app"), has_version=True),
+    Project("flask", "SQLite in the mounted source", 8005, _NOTES, Release("app", "python:3", "python:3.11")),
+)
+"""The slowest come first, since only a few are deployed at a time."""

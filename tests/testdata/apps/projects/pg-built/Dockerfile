@@ -1,0 +1,2 @@
+FROM postgres:15
+COPY schema.sql /docker-entrypoint-initdb.d/

@@ -1,0 +1,9 @@
+services:
+  redis:
+    image: redis:7
+    restart: always
+    command: redis-server --appendonly yes
+    ports:
+      - "6379:6379"
+    environment:
+      - TZ=${TZ:-UTC}

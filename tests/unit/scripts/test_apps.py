@@ -1,0 +1,70 @@
+"""The verdict of `make apps`, and the consistency of its projects with the manual."""
+
+from __future__ import annotations
+
+import pytest
+
+from scripts.apps.deployment import Checks
+from scripts.apps.events import EVENTS
+from scripts.apps.images import DATA
+from scripts.apps.projects import PROJECTS, Project
+from scripts.apps.verdict import MANUAL_PAGE, judge, parse_differences
+
+PAGE = """## Intended differences
+
+| Difference | Raises an issue | Projects | Events | Checks |
+|---|---|---|---|---|
+| its `files` | yes | `blog` | `crash` | `data` |
+| its tag | no | `shop`, `blog` | `crash` | `uptime` |
+"""
+SERVING = {"command": "", "serves": ""}
+
+
+@pytest.mark.parametrize(
+    ("event", "compose", "swarmpy", "cell", "failure"),
+    [
+        ("reboot", {"data": "lost"}, {"data": ""}, "ok", ""),
+        ("reboot", {"data": "lost"}, {"data": "lost"}, "(data)", ""),
+        ("reboot", {"data": ""}, {"data": "lost", "reported": ""}, "DATA", "data: lost"),
+        ("crash", {}, {"uptime": "restarted"}, "[uptime]", ""),
+        ("crash", {}, {"data": "lost", "reported": ""}, "[data]", ""),
+        ("crash", {}, {"data": "lost", "reported": "no"}, "DATA", "data: lost, and no issue reports it"),
+        ("crash", {"data": "lost"}, {"serves": "refused"}, "SERVES", "serves: refused"),
+        ("crash", {"serves": "refused"}, {"serves": "refused"}, "? serves", "no result from Compose: refused"),
+    ],
+)
+def test_only_compose_and_the_manual_excuse_a_failed_check(
+    event: str, compose: Checks, swarmpy: Checks, cell: str, failure: str
+) -> None:
+    theirs, ours = ({"blog": {event: SERVING | checks}} for checks in (compose, swarmpy))
+    verdict = judge(["blog"], [event], theirs, ours, parse_differences(PAGE))
+    assert verdict.table.splitlines()[2].split("|")[2].strip() == cell
+    assert verdict.failures == ([f"blog, {event}: {failure}"] if failure else [])
+
+
+def test_a_missing_result_is_a_failure() -> None:
+    ran = {"blog": {"crash": SERVING}}
+    assert judge(["blog"], ["crash"], ran, {}, []).failures == ["blog: did not reach crash"]
+    assert judge(["blog"], ["crash"], {}, ran, []).failures == ["blog, crash: no result from Compose: it has not run"]
+
+
+def test_the_manual_names_existing_projects_and_all_events() -> None:
+    page = MANUAL_PAGE.read_text()
+    assert [event.name for event in EVENTS if f"`{event.name}`" not in page] == []
+    for difference in parse_differences(page):
+        assert set(difference.projects) <= {project.name for project in PROJECTS}
+        assert set(difference.events) <= {event.name for event in EVENTS}
+
+
+def test_every_project_is_listed_with_its_own_port() -> None:
+    assert {project.source for project in PROJECTS} == set((DATA / "projects").iterdir())
+    assert len({project.port for project in PROJECTS}) == len(PROJECTS)
+
+
+@pytest.mark.parametrize("project", PROJECTS, ids=lambda project: project.name)
+def test_a_project_is_plain_compose_that_the_events_can_change(project: Project) -> None:
+    text = (project.source / "compose.yaml").read_text()
+    assert "x-swarmpy" not in text
+    assert "${TZ" in text
+    assert not project.database or f"\n  {project.database}:\n" in text
+    assert project.release.old in (project.source / project.release.file).read_text()
