@@ -50,7 +50,7 @@ _CLUSTER_STAGES: Final = frozenset({"upgrade", "soak", "events", "rebuild"})
 _EVENTS: Final = [event for event in EVENTS if event.name in ("mesh-conversion", "replace-manager")]
 _PACKAGES: Final = {
     "soak": {"pebble": "pebble", "rsync": "rsync"},
-    "rebuild": {"curl": "curl", "ssh": "openssh-client", "sshd": "openssh-server"},
+    "rebuild": {"busybox": "busybox-static", "curl": "curl", "ssh": "openssh-client", "sshd": "openssh-server"},
 }
 """The Debian package of each program that a stage needs in addition to the trial's."""
 _MACHINE_LOCK: Final = Path("/run/lock/swarmpy-qualify")
