@@ -27,7 +27,6 @@ from swarmpy.worker.containerd.types import (
     OtherEvent,
     ProcessStatus,
     SnapshotKind,
-    TaskDelete,
     TaskExit,
     TaskOOM,
     TaskStart,
@@ -285,8 +284,8 @@ async def test_container_lifecycle(client: ContainerdConnection, node: Container
             ended = await client.tasks.get("life")
             assert ended.exited is not None
             assert ended.exited.status == 7
-            await client.tasks.delete("life")
-            assert await first(events, TaskDelete) == pid
+            assert (await client.tasks.delete("life")).status == 7
+            assert not await client.tasks.list()  # containerd 2 does not always deliver the event of a deletion
         assert os.read(reader, 100) == b"hello\nbye\n"
     finally:
         os.close(reader)
@@ -297,11 +296,11 @@ async def test_container_lifecycle(client: ContainerdConnection, node: Container
     await client.snapshots("overlayfs").remove("life")
 
 
-async def first(events: AsyncIterator[Event], kind: type[TaskStart | TaskExit | TaskDelete]) -> int:
+async def first(events: AsyncIterator[Event], kind: type[TaskStart | TaskExit]) -> int:
     """Return the pid of the next event of this kind that is about a container's first process."""
     async with asyncio.timeout(15):
         async for event in events:
-            if isinstance(event, kind) and not (isinstance(event, TaskExit | TaskDelete) and event.exec_id):
+            if isinstance(event, kind) and not (isinstance(event, TaskExit) and event.exec_id):
                 return event.pid
     raise AssertionError(f"no {kind.__name__}")
 
@@ -384,14 +383,13 @@ async def _until(events: AsyncIterator[Event], kind: type[TaskOOM]) -> AsyncIter
 
 async def test_events_of_other_namespaces_are_filtered(client: ContainerdConnection, node: ContainerNode) -> None:
     other = ContainerdConnection.connect(node.socket, "somebody-else")
+    ours = Descriptor("application/json", await client.content.put(b"ours"), 4)  # an event too, in containerd 2
     async with other, client.events.subscribe() as events:
         await other.namespaces.ensure("somebody-else")
         digest = await other.content.put(b"theirs")
         target = Descriptor("application/json", digest, 6)
         await other.images.put(ImageRecord("theirs", target))
-        await client.images.put(
-            ImageRecord("ours", Descriptor("application/json", await client.content.put(b"ours"), 4))
-        )
+        await client.images.put(ImageRecord("ours", ours))
         async with asyncio.timeout(15):
             event = await anext(events)
         assert isinstance(event, OtherEvent)

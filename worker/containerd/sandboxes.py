@@ -36,5 +36,6 @@ class SandboxRecords:
         try:
             await self._transport.call(self._stub.Delete, request, f"delete the sandbox record of {container_id}")
         except SwarmError as error:
-            if error.code not in (Code.NOT_FOUND, Code.NOT_SUPPORTED):
+            # containerd 1.7 reports a missing record only in the message text.
+            if error.code not in (Code.NOT_FOUND, Code.NOT_SUPPORTED) and "bucket not found" not in error.message:
                 raise
