@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import re
 import shutil
 from dataclasses import replace
+from typing import Final
 
 from scripts.apps.engines import Container, Engine
 from scripts.apps.probes import Endpoint, key_name, keys_in
 from scripts.apps.projects import Project
+from scripts.bench.dockers import DockerError
 from scripts.trial.production import CommandError
 
+_LIST_RETRIES: Final = 3
 Checks = dict[str, str]
 """The problem that each check has found, or an empty string if it has passed."""
 
@@ -43,6 +47,9 @@ class Deployment:
         path.write_text(path.read_text().replace(old, new))
 
     async def containers(self) -> list[Container]:
+        for _ in range(_LIST_RETRIES):
+            with contextlib.suppress(DockerError):  # a container can disappear before it is inspected
+                return await self.engine.containers(self.shell)
         return await self.engine.containers(self.shell)
 
     async def probe(self) -> Checks:

@@ -53,8 +53,13 @@ class Runner:
             return [], []
         started_s = time.monotonic()
         before = {app: await app.containers() if event.checks else [] for app in apps}
-        if event.prepare:
-            await event.prepare(self._engine)
+        try:
+            if event.prepare:
+                await event.prepare(self._engine)
+        except _FAILURES as error:  # the machines are in an unknown state, so no project continues
+            for app in apps:
+                self._results[app.project.name][event.name] = {COMMAND: str(error), SERVES: "not checked"}
+            return [], []
         async with asyncio.TaskGroup() as group:
             runs = {app: group.create_task(self._run_project(event, app, before[app])) for app in apps}
         down = [app for app, run in runs.items() if not run.result()]
