@@ -228,10 +228,9 @@ async def test_restore_on_a_full_disk_leaves_nothing() -> None:
 
             full = await refusal(swarm.manager, "swarm", "snapshot", "save", str(disk / "none" / "a.snap"))
             assert full == f"cannot write {disk}/none/a.snap: no such file or directory; nothing was saved"
-            with (disk / "ballast").open("wb") as ballast, contextlib.suppress(OSError):
+            with (disk / "ballast").open("wb", buffering=0) as ballast, contextlib.suppress(OSError):
                 while True:
                     ballast.write(bytes(1 << 16))
-                    ballast.flush()
             full = await refusal(swarm.manager, "swarm", "snapshot", "save", str(disk / "a.snap"))
             assert full == f"cannot write {disk}/a.snap: no space left on device; nothing was saved"
             assert not list(disk.glob("a.snap*"))
