@@ -1,6 +1,6 @@
 """Pins the parts of the release archive in `swarmpy/provision/assembly/lock.json`.
 
-    python -m scripts.lock
+    python -m scripts.lock [--without-restic ARCHITECTURE]
 
 The wheels get the versions of constraints.txt. Python and its libraries get their latest patch versions, which each
 release must take: no distribution updates them.
@@ -8,6 +8,7 @@ release must take: no distribution updates them.
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import hashlib
 import importlib.metadata
@@ -25,6 +26,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from scripts.cluster import ROOT
+from swarmpy.model.host_programs import MIN_VERSIONS
 from swarmpy.provision.assembly.downloads import conda_forge_url
 from swarmpy.provision.assembly.lock import (
     LOCK_FILE,
@@ -39,7 +41,7 @@ SUBDIRS: Final = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 LIBRARIES: Final = ("bzip2", "libexpat", "libffi", "liblzma", "libmpdec", "libuuid", "libzlib", "openssl")
 """The conda-forge packages whose shared libraries the archive's part of the standard library needs."""
 PYTHON_SPEC: Final = f"python={PYTHON}[build=*_cp{PYTHON.replace('.', '')}]"  # not the free-threaded build
-RESTIC: Final = "restic=0.18"
+RESTIC: Final = f"restic={MIN_VERSIONS['restic']}"
 ASSEMBLY_ONLY: Final = ("pip", "py-rattler")
 """The dependencies that servers do not need. They would make an archive half as large again."""
 
@@ -97,12 +99,15 @@ async def solve(subdir: str, *specs: str) -> list[rattler.RepoDataRecord]:
     return await rattler.solve([str(conda_forge_url(os.environ))], specs, platforms=platforms, virtual_packages=virtual)
 
 
-async def pin_conda_packages(subdir: str) -> tuple[Part, ...]:
-    records = await solve(subdir, PYTHON_SPEC)
+async def pin_conda_packages(architecture: str, *, with_restic: bool) -> tuple[Part, ...]:
+    records = await solve(SUBDIRS[architecture], PYTHON_SPEC)
     try:
-        records += await solve(subdir, RESTIC)
+        records += await solve(SUBDIRS[architecture], RESTIC) if with_restic else []
     except rattler.exceptions.SolverError:
-        print(f"warning: the channel has no {RESTIC} for {subdir}, so that archive will lack it", file=sys.stderr)
+        sys.exit(
+            f"the channel has no {RESTIC} for {architecture}, so it may be a partial mirror: use the full channel, or "
+            f"run `python -m scripts.lock --without-restic {architecture}`"
+        )
     by_name = {record.name.normalized: record for record in records}
     return tuple(
         Part(name, str(record.version), record.file_name, (record.sha256 or b"").hex(), record.size or 0)
@@ -112,10 +117,13 @@ async def pin_conda_packages(subdir: str) -> tuple[Part, ...]:
 
 
 def main() -> None:
-    lock = {
-        architecture: Parts(subdir, asyncio.run(pin_conda_packages(subdir)), pin_wheels(architecture))
-        for architecture, subdir in SUBDIRS.items()
-    }
+    parser = argparse.ArgumentParser(description="Pin the parts of the release archive.")
+    parser.add_argument("--without-restic", choices=SUBDIRS, help="leave restic out of this architecture's archive")
+    without_restic = parser.parse_args().without_restic
+    lock = {}
+    for architecture, subdir in SUBDIRS.items():
+        conda = asyncio.run(pin_conda_packages(architecture, with_restic=architecture != without_restic))
+        lock[architecture] = Parts(subdir, conda, pin_wheels(architecture))
     LOCK_FILE.write_bytes(msgspec.json.format(msgspec.json.encode(lock)) + b"\n")
 
 

@@ -78,6 +78,7 @@ PURE: Final = (
     "swarmpy/docker_json",
     "swarmpy/provision/checks.py",
     "swarmpy/provision/firewall.py",
+    "swarmpy/provision/programs.py",
     "worker/firewall/plan.py",
     "swarmpy/shipping/bind_mounts.py",
     "swarmpy/shipping/images.py",

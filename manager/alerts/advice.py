@@ -11,6 +11,7 @@ from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
 from swarmpy.model.hook import hook_job_name
+from swarmpy.model.host_programs import MIN_VERSIONS
 from swarmpy.model.issues import Remedy
 from swarmpy.model.job import Run
 from swarmpy.model.members import member_names
@@ -91,7 +92,7 @@ def for_paused_upgrade(failed: NodeUpgrade) -> IssueAdvice:
 
 def for_unserved_routes() -> IssueAdvice:
     return IssueAdvice(
-        "no node that is up has HAProxy 2.6 or later and meets the constraints for routes",
+        f"no node that is up has HAProxy {MIN_VERSIONS['haproxy']} or later and meets the constraints for routes",
         "have an admin install the package haproxy on a node and restart swarmpyd there, or check the nodes' labels",
     )
 

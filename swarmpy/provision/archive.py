@@ -29,6 +29,7 @@ from swarmpy import __version__
 from swarmpy.errors import Code, SwarmError, not_found
 
 MANIFEST: Final = "release.json"
+RESTIC: Final = "bin/restic"
 MAX_MANIFEST_BYTES: Final = 4096
 _CHUNK_BYTES: Final = 1 << 20
 _BYTECODE_RATIO: Final = 1.2
@@ -59,6 +60,7 @@ class ReleaseArchive:
     manifest: Manifest
     sha256: str
     needed_bytes: int
+    has_restic: bool = True
 
     @property
     def directory_name(self) -> str:
@@ -98,18 +100,19 @@ def read_archive(path: Path) -> ReleaseArchive:
     try:
         if expected != sha256.encode():
             raise ValueError(f"it does not match {checksum.name}")
-        manifest, unpacked_bytes = _read_contents(path)
+        manifest, unpacked_bytes, has_restic = _read_contents(path)
     except (OSError, EOFError, ValueError, tarfile.TarError, zlib.error, msgspec.DecodeError) as error:
         message = f"{path} is damaged or not a release archive ({error}): download or build it again"
         raise SwarmError(Code.CORRUPT, message) from error
-    return ReleaseArchive(path, manifest, sha256, path.stat().st_size + unpacked_bytes)
+    return ReleaseArchive(path, manifest, sha256, path.stat().st_size + unpacked_bytes, has_restic)
 
 
-def _read_contents(path: Path) -> tuple[Manifest, int]:
-    manifest, by_suffix = None, Counter[str]()
+def _read_contents(path: Path) -> tuple[Manifest, int, bool]:
+    manifest, by_suffix, has_restic = None, Counter[str](), False
     with gzip.open(path) as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
         for member in archive:
             by_suffix[member.name.rpartition(".")[2]] += member.size + 2048  # half a block is wasted on average
+            has_restic |= member.name.partition("/")[2] == RESTIC
             if member.isfile() and member.name.split("/")[1:] == [MANIFEST] and (file := archive.extractfile(member)):
                 manifest = msgspec.json.decode(file.read(MAX_MANIFEST_BYTES), type=Manifest)
         while stream.read(_CHUNK_BYTES):  # gzip's own checksum is at the end
@@ -117,7 +120,7 @@ def _read_contents(path: Path) -> tuple[Manifest, int]:
     if manifest is None:
         raise ValueError(f"it has no {MANIFEST}")
     compiled_bytes = 0 if by_suffix["pyc"] else int(by_suffix["py"] * _BYTECODE_RATIO)
-    return manifest, by_suffix.total() + compiled_bytes
+    return manifest, by_suffix.total() + compiled_bytes, has_restic
 
 
 def find_archives(named: Iterable[Path], scratch: Path) -> list[ReleaseArchive]:

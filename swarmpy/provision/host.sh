@@ -1,5 +1,5 @@
 # The part of swarmpy's installer that runs on a host, as root. A call of one function is appended to this text.
-# Every function can be repeated, also after an interruption.
+# $min_restic is set before it. Every function can be repeated, also after an interruption.
 set -eu
 umask 022
 export PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" LC_ALL=C
@@ -23,6 +23,7 @@ missing_packages() {
     done
     has_wireguard_module || has wireguard-go || printf 'wireguard-go '
     [ -z "${with_ufw:-}" ] || has ufw || printf 'ufw '
+    [ -z "${with_restic:-}" ] || has restic || printf 'restic '
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then printf apparmor; fi
 }
 
@@ -122,6 +123,65 @@ node_state={{.Swarm.LocalNodeState}}' 2>/dev/null || echo "node_state=stopped"
     fi
 }
 
+# Run `apt-get update` once, and keep its output in $updated.
+update_package_lists() {
+    [ -z "${updated+done}" ] || return 0
+    # On a server that has just booted, automatic updates may hold the locks. `update` cannot wait for its own.
+    # Any other error may concern a source that we do not need.
+    tries=0
+    until updated=$(apt-get -qq update 2>&1); do
+        case $updated in *"Could not get lock"*) [ $((tries += 1)) -lt 12 ] || break ;; *) break ;; esac
+        sleep 5
+    done
+}
+
+first_version() { head -n 1 | grep -Eo '[0-9]+(\.[0-9]+)+' | head -n 1; }
+offered_version() { apt-cache policy "$1" 2>/dev/null | grep Candidate: | first_version; }
+
+# listener PORT: print the program that listens on a TCP port.
+listener() {
+    ss -Hltnp 2>/dev/null | awk -v port="$1" '
+        $4 ~ ":" port "$" { print (split($0, quoted, "\"") > 1 ? quoted[2] : "another program"); exit }'
+}
+
+# docker_container PORT: print the container that publishes a TCP port. Without docker-proxy, it may have no listener.
+docker_container() {
+    has docker && pidof dockerd >/dev/null || return 0 # a request would start a stopped Docker
+    timeout 10 docker --host unix:///run/docker.sock ps --format '{{.Names}} {{.Ports}}' 2>/dev/null |
+    awk -v port="$1" '{
+        for (i = 2; i <= NF; i++) if (sub(/->.*\/tcp,?$/, "", $i) && sub(/.*:/, "", $i)) {
+            last = split($i, range, "-")
+            if (range[1] <= port && port <= range[last]) { print $1; exit }
+        }
+    }'
+}
+
+# programs HTTP_PORT HTTPS_PORT [restic]: print what programs.py describes. It changes only apt's package lists.
+programs() {
+    echo "installed_linux=$(uname -r | first_version)"
+    for pair in containerd:--version runc:--version haproxy:-v ${3:+restic:version}; do
+        program=${pair%:*}
+        if has "$program"; then
+            echo "installed_$program=$("$program" "${pair#*:}" 2>/dev/null | first_version)"
+        elif has apt-get; then
+            update_package_lists
+            echo "offered_$program=$(offered_version "$program")"
+        fi
+    done
+    if has haproxy; then haproxy -vv 2>/dev/null | sed -n 's/^Feature list *:/haproxy_features=/p'; fi
+    for port in "$1" "$2"; do
+        echo "container_$port=$(docker_container "$port")"
+        echo "listener_$port=$(listener "$port")"
+    done
+}
+
+# Add restic to the packages to install, if apt's is new enough.
+select_restic() {
+    if has restic || ! has apt-get; then return; fi
+    update_package_lists
+    if printf '%s\n' "$min_restic" "$(offered_version restic)" | sort -CV; then with_restic=true; fi
+}
+
 # unpack NAME SHA256: turn the uploaded archive into the release NAME, which is complete whenever it exists.
 unpack() {
     cd "$top/releases"
@@ -150,13 +210,7 @@ install_packages() {
     if [ -e "$unfinished" ]; then packages="$(cat "$unfinished") $packages"; fi
     if [ -z "$packages" ] || ! has apt-get; then return; fi
     export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
-    # On a server that has just booted, automatic updates may hold the locks. `update` cannot wait for its own.
-    # Any other error may concern a source that we do not need.
-    tries=0
-    until updated=$(apt-get -qq update 2>&1); do
-        case $updated in *"Could not get lock"*) [ $((tries += 1)) -lt 12 ] || break ;; *) break ;; esac
-        sleep 5
-    done
+    update_package_lists
     echo "$packages" >"$unfinished"
     sync "$unfinished"
     if ! installed=$(apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends --no-remove $packages 2>&1)
@@ -199,6 +253,7 @@ install_release() (
     release=$top/releases/$1
     trap '[ -L "$top/current" ] || { rm -rf "$release"; rmdir "$top/releases" "$top" 2>/dev/null || true; }' EXIT
     (unpack "$1" "$2")
+    [ -e "$release/bin/restic" ] || select_restic 9<&-
     install_packages 9<&-
     activate "$1" "$3"
 )

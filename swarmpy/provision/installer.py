@@ -29,7 +29,7 @@ from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.node import Node
 from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
 from swarmpy.model.version_order import version_key
-from swarmpy.provision import checks, firewall
+from swarmpy.provision import checks, firewall, programs
 from swarmpy.provision.archive import ReleaseArchive, find_archives
 from swarmpy.provision.checks import FirstAddresses, HostFacts
 from swarmpy.provision.shell import HostShell, script
@@ -54,6 +54,7 @@ class ExaminedHost:
         address: the address that its node will have.
         nat_address: the address that it advertises as a manager, if it is behind NAT.
         has_started: this installer has started its node.
+        warnings: those about its programs that have been reported.
     """
 
     login: SshHost
@@ -62,6 +63,7 @@ class ExaminedHost:
     nat_address: str = ""
     has_started: bool = False
     problems: list[str] = field(default_factory=list)
+    warnings: set[str] = field(default_factory=set)
 
 
 class AddResult(NamedTuple):
@@ -136,7 +138,7 @@ class Installer:
                 await self._find_nat_address(host)
         elif is_known and facts.node_role != enum_name(NodeRole.MANAGER):
             host.problems.append("it is a worker of a swarm: run `swarmpy swarm leave` there first")
-        await self._require_usable({host.login: host})
+        await self._require_usable({host.login: host}, spec)
         if not facts.node_id:
             data_address = checks.own_address(facts, addresses.data_path.host) if addresses.data_path else ""
             await self._install(host, spec.mesh, data_address)
@@ -176,7 +178,7 @@ class Installer:
         for host in examined.values():
             if isinstance(host, ExaminedHost):
                 await check(host)
-        hosts = await self._require_usable(examined, _oldest_manager_version(nodes.values()), has_mesh=bool(mesh))
+        hosts = await self._require_usable(examined, spec, _oldest_manager_version(nodes.values()))
         self._warn_of_shared_hostnames([host for host in hosts if not host.facts.node_id], nodes.values())
         # Raft takes one change of its members at a time.
         joining = asyncio.Semaphore(1 if role is NodeRole.MANAGER else MAX_PARALLEL_HOSTS)
@@ -272,7 +274,7 @@ class Installer:
         host.nat_address = checks.nat_address(host.facts, host.address, await self._shell.login_addresses(host.login))
 
     async def _require_usable(
-        self, examined: Mapping[SshHost, ExaminedHost | SwarmError], min_version: str = "", *, has_mesh: bool = False
+        self, examined: Mapping[SshHost, ExaminedHost | SwarmError], spec: ClusterSpec, min_version: str = ""
     ) -> list[ExaminedHost]:
         """Finish the checks, and return the hosts if none has a problem."""
         hosts = [host for host in examined.values() if isinstance(host, ExaminedHost)]
@@ -280,10 +282,14 @@ class Installer:
             self._archives = await asyncio.to_thread(find_archives, self._named_archives, Path(self._scratch.name))
         for architecture in dict.fromkeys(host.facts.architecture for host in new):
             await self._check_systems([host for host in new if host.facts.architecture == architecture], min_version)
+        joining = [host for host in hosts if not host.facts.node_id]
+        results = await _for_each(joining, lambda host: self._check_programs(host, spec))
+        for host, result in zip(joining, results, strict=True):
+            host.problems += [result.message] if isinstance(result, SwarmError) else result
 
         def identity(host: ExaminedHost) -> tuple[str, ...]:
             """A mesh can connect sites that use the same private addresses. The link-local ones still differ."""
-            return (host.facts.addresses, host.facts.hostname) if has_mesh else (host.address,)
+            return (host.facts.addresses, host.facts.hostname) if spec.mesh else (host.address,)
 
         identities = Counter(identity(host) for host in hosts if host.address)
         for host in hosts:
@@ -321,6 +327,23 @@ class Installer:
                     f"Warning: it gets {archive.manifest.version}, and the managers run {managers_version}: upgrade "
                     "the other nodes with `swarmpy swarm upgrade --assemble`",
                 )
+
+    async def _check_programs(self, host: ExaminedHost, spec: ClusterSpec) -> list[str]:
+        """Report the warnings about a host's programs, and return the problems that rule out an installation."""
+        archive = checks.archive_for(host.facts, self._archives)
+        needs_restic = not host.facts.is_installed and archive is not None and not archive.has_restic
+        ports = (spec.edge.http_port, spec.edge.https_port)
+        found = await self._shell.call(host.login, "programs", *map(str, ports), "restic" if needs_restic else "")
+        problems = list(programs.version_problems(found))
+        for warning in (
+            *(problems if host.facts.is_installed else ()),  # its administrator may not want routes or containers
+            *programs.version_warnings(found, needs_restic=needs_restic),
+            *programs.route_port_warnings(found, *ports),
+        ):
+            if warning not in host.warnings:
+                host.warnings.add(warning)
+                self._report(host.login, f"Warning: {warning}")
+        return [] if host.facts.is_installed else problems
 
     def _warn_of_shared_hostnames(self, new: Sequence[ExaminedHost], nodes: Iterable[Node]) -> None:
         names = Counter([*(host.facts.hostname for host in new), *(node.description.hostname for node in nodes)])

@@ -29,6 +29,7 @@ from swarmpy.client.ssh import (
     ssh_arguments,
 )
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.host_programs import MIN_VERSIONS
 
 CALL_TIMEOUT_S: Final = 1200.0
 """Enough for packages from a slow mirror. ssh notices a dead connection by itself, within seconds."""
@@ -62,7 +63,8 @@ _OPTIONS: Final = ("ConnectTimeout=15", "ControlMaster=auto", "ControlPersist=60
 def script(function: str, *arguments: str) -> str:
     """Return a shell script that calls one function of `host.sh`."""
     functions = resources.files(__package__).joinpath("host.sh").read_text()
-    return f"#!/bin/sh\n{functions}\n{shlex.join((function, *arguments))} </dev/null\n"
+    call = shlex.join((function, *arguments))
+    return f"#!/bin/sh\nmin_restic={MIN_VERSIONS['restic']}\n{functions}\n{call} </dev/null\n"
 
 
 class _PasswordNeededError(SwarmError):

@@ -20,11 +20,13 @@ from swarmpy.daemon.installation import find_installation
 from swarmpy.errors import precondition
 from swarmpy.linux import syscalls
 from swarmpy.model.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, target_kind
+from swarmpy.model.host_programs import MIN_VERSIONS, is_supported
 from swarmpy.restic.errors import ErrorOutput
 
-MIN_VERSION: Final = (0, 18)
 CHUNK_BYTES: Final = 512 * 1024
-_INSTALL_HINT: Final = "install restic 0.18 or later there, from Debian 13's package or as /usr/local/bin/restic"
+_INSTALL_HINT: Final = (
+    f"install restic {MIN_VERSIONS['restic']} or later there, from Debian 13's package or as /usr/local/bin/restic"
+)
 _REAP_TIMEOUT_S: Final = 2.0
 """A killed restic may stay blocked on a hung disk, while the caller has paused tasks to resume."""
 _MAX_LINE_BYTES: Final = 8192
@@ -65,8 +67,8 @@ async def find_restic(environ: Mapping[str, str]) -> str:
         raise precondition(f"restic is not installed on the node: {_INSTALL_HINT}")
     async with ResticCommand(program, (program,), {}).start("version") as output:
         text = (await output.read()).decode(errors="replace")
-    version = re.match(r"restic (\d+)\.(\d+)", text)
-    if version is None or (int(version[1]), int(version[2])) < MIN_VERSION:
+    version = re.match(r"restic (\d+\.\d+)", text)
+    if version is None or not is_supported("restic", version[1]):
         raise precondition(f"the node has {version[0] if version else 'an unknown restic'}: {_INSTALL_HINT}")
     return program
 

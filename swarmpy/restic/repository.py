@@ -22,6 +22,7 @@ from swarmpy.ids import new_id
 from swarmpy.model.backup import TRIAL_PARTS, BackupPoint, SavedBackup
 from swarmpy.model.backup_history import OwnerRecord, mark_shrunk
 from swarmpy.model.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, check_credentials, target_kind
+from swarmpy.model.host_programs import MIN_VERSIONS
 from swarmpy.reasons import Reason
 from swarmpy.restic.process import CHUNK_BYTES, ResticCommand, build_command, descriptor_path, find_restic, memory_file
 from swarmpy.restic.snapshots import (
@@ -322,7 +323,8 @@ class Repository:
         try:
             return msgspec.json.decode(output, type=kind)
         except msgspec.DecodeError as error:
-            raise precondition(f"cannot understand restic's output ({error}): use restic 0.18") from error
+            message = f"cannot understand restic's output ({error}): use restic {MIN_VERSIONS['restic']}"
+            raise precondition(message) from error
 
 
 def _check_is_mounted(access: RepositoryAccess) -> None:

@@ -210,6 +210,12 @@ def test_new_packages_end_up_disabled_despite_a_broken_source_a_failure_and_an_i
         write_script(server.programs / "apt-get", f'case "$*" in *update) {update} ;; *haproxy*) {install} ;; esac')
 
     server.hide("haproxy")
+    write_script(server.programs / "apt-cache", '[ "$2" != haproxy ] || echo "  Candidate: 2.4.24-0ubuntu0.22.04.1"')
+    output = site.cli(*init, "--route-http-port", "22", status=1)
+    assert ("apt would install haproxy 2.4.24" in output, is_blank(server)) == (True, True)
+    assert "Warning: sshd holds port 22/tcp" in output
+
+    write_script(server.programs / "apt-cache", "true")
     set_apt("echo 'E: Unable to locate package haproxy' >&2; exit 100")
     output = site.cli(*init, status=1)
     assert ("no Release file" in output, "Unable to locate" in output, is_blank(server)) == (True, True, True)

@@ -25,6 +25,7 @@ from swarmpy import __version__
 from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import parse_resources
 from swarmpy.errors import SwarmError
+from swarmpy.model.host_programs import MIN_VERSIONS, haproxy_build_defect, is_supported
 from swarmpy.model.node import Capability, NodeDescription, Platform
 from swarmpy.model.spec import Resources
 from swarmpy.parsing import lenient_json
@@ -41,11 +42,8 @@ _NO_NETWORKS: Final = "this worker does not support task networks"
 
 _log = structlog.get_logger()
 
-MIN_HAPROXY_VERSION: Final = (2, 6)
-"""Earlier versions cannot add servers at run time, and reject several of the rules."""
 _HAPROXY_TIMEOUT_S: Final = 30.0
-_HAPROXY_VERSION: Final = re.compile(r"^HA-?Proxy version (\d+)\.(\d+)", re.MULTILINE)
-_HAPROXY_FEATURES: Final = {"+LUA": "Lua", "+OPENSSL": "OpenSSL"}
+_HAPROXY_VERSION: Final = re.compile(r"^HA-?Proxy version (\d+\.\d+)", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +191,7 @@ def haproxy_problem(program: str) -> str:
         defect = find_haproxy_defect(result.stdout)
     if not defect:
         return ""
-    needed = ".".join(map(str, MIN_HAPROXY_VERSION))
+    needed = MIN_VERSIONS["haproxy"]
     return (
         f"{program} {defect}, so this node serves no routes: install HAProxy {needed} or later, built with Lua and "
         "OpenSSL, and restart swarmpyd"
@@ -204,8 +202,6 @@ def find_haproxy_defect(build_information: str) -> str:
     """Return what is wrong with the HAProxy that printed this for `haproxy -vv`; empty if nothing is."""
     if (version := _HAPROXY_VERSION.search(build_information)) is None:
         return "does not report its version with -vv"
-    if (int(version[1]), int(version[2])) < MIN_HAPROXY_VERSION:
-        return f"is version {version[1]}.{version[2]}"
-    words = build_information.split()
-    missing = [name for word, name in _HAPROXY_FEATURES.items() if word not in words]
-    return f"was built without {' and '.join(missing)}" if missing else ""
+    if not is_supported("haproxy", version[1]):
+        return f"is version {version[1]}"
+    return haproxy_build_defect(build_information)

@@ -12,6 +12,7 @@ import msgspec
 
 from swarmpy import __version__
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.host_programs import MIN_VERSIONS
 from swarmpy.provision.archive import MANIFEST, Manifest, ReleaseArchive, read_archive
 from swarmpy.provision.assembly import contents
 from swarmpy.provision.assembly.cache import DIRECTORY_VARIABLE, Cache, default_directory
@@ -64,10 +65,10 @@ class Assembler:
                 f" it needs about 250 MB, so free some space, or set {DIRECTORY_VARIABLE} and TMPDIR to other "
                 "directories that you can write to"
             ) from error
-        if not any(part.name == "restic" for part in parts.conda):
+        if not archive.has_restic:
             self._report(
-                f"Warning: the archive for {architecture} has no restic, which backups need. On those servers, run "
-                "`apt-get install restic` (Debian 13 or later), or put restic 0.18 or later in /usr/local/bin."
+                f"Warning: the archive for {architecture} has no restic, and backups need {MIN_VERSIONS['restic']} or "
+                "later. A new server gets its distribution's package if that is new enough, as in Debian 13."
             )
         return archive
 

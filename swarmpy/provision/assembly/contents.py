@@ -17,12 +17,12 @@ from typing import IO, Final, NamedTuple, TypeAlias
 
 from rattler.package_streaming import PackageArchive
 
+from swarmpy.provision.archive import RESTIC
 from swarmpy.provision.assembly.lock import PYTHON, Part
 
 STDLIB: Final = f"python/lib/python{PYTHON}"
 SITE_PACKAGES: Final = f"{STDLIB}/site-packages"
 INTERPRETER: Final = "python/bin/python3"
-RESTIC: Final = "bin/restic"
 UNIT: Final = "swarmpyd.service"
 UNCOMPILED: Final = ".uncompiled"
 """The file that makes the first program that starts from a release compile its bytecode."""
