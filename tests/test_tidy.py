@@ -48,7 +48,7 @@ LAYERS: Final = {
         ("node_calls",),
         ("alerts",),
         ("certificates", "operations"),
-        ("ca", "membership", "policy"),
+        ("ca", "membership", "policy", "volumes"),
         ("raft", "store"),
     ),
     "worker": (
@@ -131,10 +131,13 @@ PURE: Final = (
     "manager/api/command_runs.py",
     "manager/reboots/drain_impact.py",
     "manager/policy/command_jobs.py",
-    "manager/policy/companions.py",
+    "manager/volumes/companions.py",
     "manager/scheduler/transfers.py",
-    "manager/policy/volume_groups.py",
-    "manager/policy/volume_users.py",
+    "manager/volumes/groups.py",
+    "manager/volumes/location.py",
+    "manager/volumes/reports.py",
+    "manager/volumes/transitions.py",
+    "manager/volumes/users.py",
     "manager/scheduler/colocation.py",
     "manager/transfers/claims.py",
     "manager/transfers/destinations.py",
@@ -238,8 +241,8 @@ PURE: Final = (
     "manager/membership/restarts.py",
     "manager/policy/remedies.py",
     "manager/policy/task_template.py",
-    "manager/policy/data_moves.py",
-    "manager/policy/volume_affinity.py",
+    "manager/volumes/data_moves.py",
+    "manager/volumes/affinity.py",
     "worker/assignments.py",
     "worker/dataplane/endpoints.py",
     "worker/dataplane/reachability.py",
@@ -377,6 +380,14 @@ def test_packages_import_only_lower_layers(top: str) -> None:
             others = (imported - {package}) & depth.keys()
             upward |= {f"{relative(path)} imports {other}" for other in others if depth[other] <= depth[package]}
     assert sorted(upward) == []
+
+
+def test_only_the_volumes_package_reads_and_writes_volume_claims() -> None:
+    """Others may watch the table and authorize access to it. A recovery rewrites a snapshot, without a store."""
+    owners = ("manager/volumes/", "manager/store/", "manager/recovery/new_cluster.py")
+    access = re.compile(r"\b(?!changes_to)\w+\)?\(\s*(tables\.)?VOLUME_CLAIMS|(?<!class )\bVolumeClaim\(")
+    users = (relative(path) for path in LIBRARY if access.search(path.read_text()))
+    assert [name for name in users if not name.startswith(owners)] == []
 
 
 def module_name(path: Path) -> str:

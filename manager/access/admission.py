@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.stacks import stack_of
-from swarmpy.manager.policy.data_moves import data_ruled_out
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import (
     CONFIGS,
@@ -30,6 +29,7 @@ from swarmpy.manager.store.tables import (
     Table,
 )
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_moves import data_ruled_out
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import SCALING_FIELDS, differs_only_in, is_scaling
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, Need

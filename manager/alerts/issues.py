@@ -29,10 +29,10 @@ from swarmpy.manager.alerts.tokens import token_issues
 from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
-from swarmpy.manager.policy.volume_affinity import data_left_behind
-from swarmpy.manager.policy.volume_groups import placement_affinity
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, UPGRADES, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, UPGRADES
 from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.manager.volumes.groups import placement_affinity
+from swarmpy.manager.volumes.location import claims_by, data_left_behind
 from swarmpy.model.failures import is_crash, recent_failures
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
@@ -232,7 +232,7 @@ def _check_node(view: StoreView, node: Node, disk_usage: float | None, now: floa
         if node.boot_id or not 0 <= now - node.created_at < JOIN_GRACE_S:
             is_spare = node.spec.availability is Availability.DRAIN and node.manager is None
             severity = Severity.WARNING if is_spare else Severity.CRITICAL
-            has_data = any(claim.has_data for claim in view.find(VOLUME_CLAIMS, "node_id", node.id))
+            has_data = any(claim.has_data for claim in claims_by(view, "node_id", node.id))
             found = advice.for_down_node(view, node, has_data=has_data)
             yield _IssueDetails(Condition.NODE_DOWN, severity, "is down", found, node.updated_at)
         return

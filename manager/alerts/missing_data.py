@@ -7,15 +7,15 @@ from collections.abc import Iterator, Sequence
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.backups import restore_advice
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.policy.volume_groups import is_held_by_other, placement_affinity
-from swarmpy.manager.policy.volume_users import active_transfer
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.groups import is_held_by_other, placement_affinity
+from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model.issues import Remedy
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.reasons import Reason
 
 
@@ -41,7 +41,7 @@ def waits_for_missing_data(task: Task) -> bool:
 def _advice(view: StoreView, replica: str, claims: Sequence[VolumeClaim], now: float) -> IssueAdvice:
     causes = "; ".join(
         f"node {claim.node_name} no longer has the newest data of {claim.label}"
-        if claim.is_missing
+        if claim.state is DataState.MISSING
         else f"{claim.label} is on node {claim.node_name}, apart from its other volumes"
         for claim in claims
     )
@@ -64,7 +64,7 @@ def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterat
         adopt = remedies.adopt_volumes(view, held, holder, is_newer=True)
         yield f"node {holder.name} has a later copy: have an admin run {adopt.quoted}", adopt
         return
-    if claims[0].is_missing:
+    if claims[0].state is DataState.MISSING:
         yield f"if a disk of node {claims[0].node_name} is not mounted, mount it, and the replica starts", None
     if (node := view.get(NODES, claims[0].node_id)) is not None and node.spec.availability is not Availability.ACTIVE:
         activate = remedies.activate_node(view, node)

@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.volume_groups import placement_affinity
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.node import Node

@@ -16,12 +16,12 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
 from swarmpy.manager.policy.release_traffic import is_under_analysis
-from swarmpy.manager.policy.volume_users import is_away
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
+from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import (

@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.policy.command_jobs import command_job
-from swarmpy.manager.policy.volume_affinity import affinity_with
-from swarmpy.manager.policy.volume_groups import volume_group
-from swarmpy.manager.policy.volume_users import active_transfer, mounted_volumes, require_stopped
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.affinity import affinity_of
+from swarmpy.manager.volumes.groups import volume_group
+from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.users import active_transfer, mounted_volumes, require_stopped
 from swarmpy.model import constraints
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.node import Node
@@ -45,7 +46,7 @@ def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str
         raise invalid("name a service and a command, as in `swarmpy service run web -- ls`")
     tasks = [task for task in view.find(TASKS, "service_id", service.id) if task.desired_state is not TaskState.REMOVE]
     slot = slot or min((task.slot for task in tasks if task.slot), default=1)
-    claims = view.find(VOLUME_CLAIMS, "service", service.name.casefold())
+    claims = claims_by(view, "service", service.name.casefold())
     if slot > 1 and slot not in {*(task.slot for task in tasks), *(claim.slot for claim in claims)}:
         raise precondition(f"service {service.name} has no replica {slot}: see `swarmpy service ps {service.name}`")
     placement = service.spec.task.placement
@@ -80,7 +81,7 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert version is not None, "each service has its version"
     replica = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
-    node_ids = affinity_with(view, replica, version).node_ids
+    node_ids = affinity_of(view, replica, version).node_ids
     if (group := volume_group(view, version)) is not None:
         node_ids = group.affinity(replica).node_ids or [claim.node_id for claim in group.data]
     if not node_ids and any(mount.type is not MountType.TMPFS for mount in version.task.container.mounts):

@@ -8,11 +8,12 @@ from swarmpy.errors import precondition
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.operations.waits import Operations, start_time
-from swarmpy.manager.policy.volume_affinity import data_left_behind
-from swarmpy.manager.policy.volume_groups import group_of_service, is_held_by_other, placement_affinity
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.volumes import transitions
+from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, placement_affinity
+from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.model import features
 from swarmpy.model.service import MemberOverride, Service
 from swarmpy.model.states import NodeState, TaskState
@@ -52,9 +53,7 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
         if tx.is_full or changes > MAX_CHANGES:
             break
         for claim in binding:
-            stored = tx.get(VOLUME_CLAIMS, claim.id)
-            changed = msgspec.structs.replace(claim, is_released=True, version=stored.version if stored else 0)
-            (tx.update if stored else tx.create)(VOLUME_CLAIMS, changed)
+            transitions.release(tx, claim)
         if binding:
             released += sorted({task.slot, *(one.slot for one in sharers if one.service == service.name.casefold())})
     if not released:
@@ -64,13 +63,6 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
             or f"no task of {name} is waiting for the node with its data: see `swarmpy service ps {service.name}`"
         )
     return released
-
-
-def give_up_missing_data(tx: Transaction, service: Service) -> None:
-    """Do for a service's missing volumes what removing them would do, as far as that fits in the transaction."""
-    missing = [claim for claim in tx.find(VOLUME_CLAIMS, "service", service.name.casefold()) if claim.is_missing]
-    for claim in missing[: MAX_CHANGES // 2]:
-        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(claim, is_superseded=True))
 
 
 def acknowledge_data(ref: str, tx: Transaction) -> list[str]:
@@ -86,7 +78,7 @@ def acknowledge_data(ref: str, tx: Transaction) -> list[str]:
     if not claims:
         raise precondition(f"service {service.name} has left no data behind: there is nothing to acknowledge")
     for claim in claims:
-        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(claim, left_at=0.0))
+        transitions.acknowledge(tx, claim)
     return list(dict.fromkeys(claim.location for claim in claims))
 
 

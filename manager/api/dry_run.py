@@ -13,9 +13,9 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import FilteredView
 from swarmpy.manager.api.backup_checks import backup_warnings
 from swarmpy.manager.api.conflicts import find_conflicts
-from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.exceptions import Need
 from swarmpy.model.config import ConfigSpec

@@ -13,16 +13,16 @@ from swarmpy.manager.api.containers import delete_node_attachments
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_node
-from swarmpy.manager.policy.data_moves import node_warnings, replica_data
 from swarmpy.manager.policy.pair_advice import promotion_warnings
 from swarmpy.manager.policy.swarm_images import describe_last_copies
-from swarmpy.manager.policy.volume_users import only_copies
 from swarmpy.manager.reboots.drain_impact import drain_impact
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_moves import node_warnings, replica_data
+from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
 from swarmpy.model.node import DrainImpact, Node, NodeSpec, with_spec

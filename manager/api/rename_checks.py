@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.policy.data_moves import replica_data
-from swarmpy.manager.store.tables import SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.volumes.data_moves import replica_data
+from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model import renames
 from swarmpy.model.access import Role
 from swarmpy.model.service import Service
@@ -67,7 +68,7 @@ def _empty_starts(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> It
     mounted = {mount.source for mount in spec.task.container.mounts}
     for old in (mount for mount in renames.kept_volumes(before) if mount.source not in mounted):
         for new in (mount for mount in renames.stack_volumes(spec) if renames.is_same_path(mount, old)):
-            is_filled = any(claim.has_data for claim in view.find(VOLUME_CLAIMS, "volume", new.source))
+            is_filled = any(claim.has_data for claim in claims_by(view, "volume", new.source))
             if new not in renames.kept_volumes(spec) or is_filled or _data_in(view, spec, new):
                 continue
             if claim := _data_in(view, before, old):

@@ -16,7 +16,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.backups import target_of_volume
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
-from swarmpy.manager.backups import loader, lost_data, restores
+from swarmpy.manager.backups import lost_data, restores
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.owners import restorable_points
 from swarmpy.manager.store.interface import ApiStore
@@ -26,6 +26,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_claims, affected_users
 from swarmpy.manager.transfers.destinations import Destinations
+from swarmpy.manager.volumes import transitions
 from swarmpy.model.backup import BackupPoint, RestoredBackup, saved_together, select_point
 from swarmpy.model.node import Capability
 from swarmpy.model.volume import check_volume_name
@@ -51,7 +52,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
 
         def change(tx: Transaction) -> VolumeTransfer:
             transfer = requests.create(tx, self._new_transfer(tx, request, backups), self._clock.now())
-            loader.expect_data(tx, transfer)
+            transitions.expect_data(tx, transfer)
             return transfer
 
         response = transfers_pb2.TransferResponse()

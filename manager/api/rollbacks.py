@@ -22,13 +22,13 @@ from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.service_checks import check_feature_level, service_warnings
 from swarmpy.manager.api.services import restore_spec
-from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.policy.history import current_entry, earlier_versions, spec_to_restore
 from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome

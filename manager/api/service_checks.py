@@ -10,10 +10,10 @@ from swarmpy.errors import Code, Problem, SwarmError, invalid
 from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.routes import route_warnings
-from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster, require_feature_level
+from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model import features
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
 from swarmpy.model.firewall import exposes_database

@@ -17,7 +17,6 @@ from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.backup_checks import check_backups
 from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
-from swarmpy.manager.api.data_overrides import give_up_missing_data
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
@@ -53,6 +52,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.volumes.transitions import give_up_missing_data
 from swarmpy.model import features
 from swarmpy.model.failures import count_restarts
 from swarmpy.model.helper_services import helped_name, is_helper

@@ -12,14 +12,6 @@ from swarmpy.errors import invalid, not_found, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
-from swarmpy.manager.policy.volume_users import (
-    active_transfer,
-    current_claims,
-    data_nodes,
-    is_away,
-    mounted_volumes,
-    require_stopped,
-)
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
@@ -28,6 +20,14 @@ from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.adoption import adopt
 from swarmpy.manager.transfers.claims import affected_users
 from swarmpy.manager.transfers.destinations import Destinations
+from swarmpy.manager.volumes.users import (
+    active_transfer,
+    current_claims,
+    data_nodes,
+    is_away,
+    mounted_volumes,
+    require_stopped,
+)
 from swarmpy.model.node import Node
 from swarmpy.model.service import version_id
 from swarmpy.model.task import Task

@@ -9,10 +9,10 @@ from msgspec import structs
 
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.policy.volume_affinity import expand_source, is_overtaken
-from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.requests import release_problem
+from swarmpy.manager.volumes.location import claims_by, expand_source, locate, newest_first
 from swarmpy.model.backup import barred_status_id, swarm_status_id
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.backup_target import BackupTarget, Ownership
@@ -109,15 +109,15 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
     Slots that were scaled away are left out, since their data no longer changes, unless the service has no other.
     """
     version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
-    claims = sorted(view.find(VOLUME_CLAIMS, "service", service.name.casefold()), key=lambda claim: claim.used_at)
-    claims = [claim for claim in claims if not is_overtaken(view, claim)]
-    if version is None or not claims:
+    name = service.name.casefold()
+    claimed = {claim.slot for claim in claims_by(view, "service", name)}
+    if version is None or not claimed:
         return {}
     slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
-    if slots:
-        newest = {(claim.slot, claim.source): claim for claim in claims if claim.slot in slots}
-    else:
-        newest = {(0, claim.source): claim for claim in claims if not claim.is_void}
+    places = (place for slot in slots or claimed for place in locate(view, name, slot).values())
+    # The claim of a replica that runs on a file server's volume is void.
+    claims = filter(None, (place.history[0] if slots and place.history[0].is_void else place.own for place in places))
+    newest = {(claim.slot if slots else 0, claim.source): claim for claim in reversed(newest_first(claims))}
     found = {}
     for claim in sorted(newest.values(), key=lambda claim: (claim.slot, claim.source)):
         task = Task(id="", service_id=service.id, spec_version=version.number, slot=claim.slot)

@@ -12,11 +12,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.manager.policy.volume_users import current_claims
-from swarmpy.manager.store.tables import BACKUPS, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import BACKUPS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.users import current_claims
 from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.helper_services import loader_name
 from swarmpy.model.mounts import backed_up_mounts
@@ -35,8 +34,6 @@ from swarmpy.model.spec import (
 )
 from swarmpy.model.states import EndpointMode, MountType, RestartCondition, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id
-from swarmpy.model.volume_copy import VolumeCopy
 from swarmpy.model.volume_transfer import VolumeTransfer
 
 _ENDLESS_RETRIES: Final = 10**6
@@ -48,32 +45,6 @@ def service_to_load(view: StoreView, volume: str, backup: RestoredBackup) -> Ser
     stack = backup.labels.get(STACK_LABEL)  # another stack's deployer must not get the dump by mounting the volume
     users = (one for name in (volume, backup.volume) for one in writers(view, name) if stack in (None, one.stack))
     return next((one for one in users if one.spec.backup is not None and one.spec.backup.restore_command), None)
-
-
-def expect_data(tx: Transaction, transfer: VolumeTransfer) -> None:
-    """Record a removed volume as missing, if its restore precedes the deploy of its service.
-
-    The transfer holds the service's tasks only until it ends. If it fails, they must keep waiting, not start empty.
-    """
-    if not transfer.precedes_deploy or transfer.old_node_id or cluster_level(tx) < features.VOLUME_COPIES:
-        return
-    for volume in (backup.volume for backup in transfer.backups if backup.volume in transfer.volumes):
-        key = claim_id("", ANY_SLOT, transfer.node_id, volume)
-        claim = VolumeClaim(
-            id=key,
-            service="",
-            slot=ANY_SLOT,
-            source=volume,
-            node_id=transfer.node_id,
-            node_name=transfer.node_name,
-            is_pinned=True,
-            copy=VolumeCopy(created_at=transfer.created_at),
-            is_missing=True,
-        )
-        if (void := tx.get(VOLUME_CLAIMS, key)) is None:
-            tx.create(VOLUME_CLAIMS, claim)
-        else:
-            tx.update(VOLUME_CLAIMS, replace(claim, version=void.version))
 
 
 def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:

@@ -13,13 +13,14 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.manager.backups.coverage import data_in_use
-from swarmpy.manager.policy.volume_users import active_transfer
-from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model.backup import LostData
 from swarmpy.model.node import Node
 from swarmpy.model.states import NodeState
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import DataState, VolumeClaim
 
 JOIN_TIMEOUT_S: Final = 30.0
 
@@ -42,8 +43,8 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
     claims: dict[tuple[str, str], VolumeClaim] = {}
     for service in sorted(view.all(SERVICES), key=lambda service: service.name):
         for claim in data_in_use(view, service):
-            is_wanted = claim.has_data and not claim.is_released and active_transfer(view, claim.source) is None
-            if is_wanted and is_lost(view.get(NODES, claim.node_id)):
+            is_wanted = claim.state not in (DataState.GONE, DataState.RELEASED)
+            if is_wanted and active_transfer(view, claim.source) is None and is_lost(view.get(NODES, claim.node_id)):
                 claims.setdefault((claim.node_id, claim.source), claim)
     hosts = {claim.node_id: host for claim in claims.values() if (host := _host_with(view, claim, inventory))}
     found = []
@@ -66,7 +67,7 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
 
 def _host_with(view: StoreView, claim: VolumeClaim, inventory: Inventory) -> Node | None:
     """Return the one new node that has the volume of a lost node, if there is one."""
-    holders = {one.node_id for one in view.all(VOLUME_CLAIMS) if one.source == claim.source}
+    holders = {one.node_id for one in claims_by(view, "volume", claim.source)}
     hosts = [
         node
         for node_id, volumes in inventory.items()

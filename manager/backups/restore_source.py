@@ -16,10 +16,10 @@ from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.reconnect import reconnecting
 from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.policy.quotes import masked_message
-from swarmpy.manager.policy.volume_users import is_away
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.backup_target import RepositoryAccess
 from swarmpy.model.task import sanitize_text

@@ -10,13 +10,14 @@ from swarmpy.errors import precondition
 from swarmpy.manager.backups import loader
 from swarmpy.manager.backups.coverage import Covered, coverage
 from swarmpy.manager.backups.lost_data import is_lost
-from swarmpy.manager.policy.companions import party
-from swarmpy.manager.policy.volume_users import active_transfer, current_claims, data_nodes
-from swarmpy.manager.store.tables import BACKUPS, NODES, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUPS, NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster, require_feature_level
 from swarmpy.manager.transfers import claims, requests
-from swarmpy.manager.transfers.adoption import hand_over
+from swarmpy.manager.volumes.companions import party
+from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.transitions import hand_over
+from swarmpy.manager.volumes.users import active_transfer, current_claims, data_nodes
 from swarmpy.model import features
 from swarmpy.model.backup import LostData, RestoredBackup
 from swarmpy.model.node import Node
@@ -86,14 +87,12 @@ def crowding(view: StoreView, transfer: VolumeTransfer, node: Node) -> tuple[int
     specs = [one.service.spec for one in party(view, transfer.volumes, transfer.old_node_id).replicas]
     unsuited = sum(not can_run_on(spec, node) for spec in specs)
     strayed = claims.strays(view, transfer)
-    has_stray = any(
-        c.node_id == node.id and (c.service, c.slot) in strayed for c in current_claims(view, transfer.volumes)
-    )
+    has_stray = any(c.node_id == node.id and c.owner in strayed for c in current_claims(view, transfer.volumes))
     incoming = (one for one in view.all(VOLUME_TRANSFERS) if one.node_id == node.id and not one.has_ended)
     volumes = {volume for one in incoming for volume in one.volumes}
-    volumes |= {claim.source for claim in view.find(VOLUME_CLAIMS, "node_id", node.id) if claim.has_data}
+    volumes |= {claim.source for claim in claims_by(view, "node_id", node.id) if claim.has_data}
     services = {claim.service for claim in current_claims(view, transfer.volumes)}
-    own = {claim.source for name in services for claim in view.find(VOLUME_CLAIMS, "service", name)}
+    own = {claim.source for name in services for claim in claims_by(view, "service", name)}
     return is_lost(node), unsuited, not has_stray, len(volumes & own), len(volumes)
 
 

@@ -18,9 +18,9 @@ from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
-from swarmpy.manager.policy.volume_groups import required_copies
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.network import to_network_row
 from swarmpy.model.service import ServiceVersion

@@ -27,7 +27,6 @@ from swarmpy.manager.dispatcher.rate_limiter import AssignmentRateLimiter, is_ur
 from swarmpy.manager.dispatcher.reconnects import ReconnectTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields, role_and_member_id
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
-from swarmpy.manager.dispatcher.volume_claims import VolumeClaimRecorder
 from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
@@ -35,6 +34,7 @@ from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES,
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
+from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import Node, client_addresses
 from swarmpy.model.route_status import EdgeNodeStatus

@@ -22,11 +22,11 @@ from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.mesh import checked_report, source_address, with_mesh_session
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport
-from swarmpy.manager.dispatcher.volume_reports import report_from_proto
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level, find_cluster
+from swarmpy.manager.volumes.reports import report_from_proto
 from swarmpy.model import features
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
 from swarmpy.model.states import NodeState

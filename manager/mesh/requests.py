@@ -11,11 +11,11 @@ from swarmpy.manager.membership.restarts import manager_problem, summarize
 from swarmpy.manager.mesh import conversion
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations, start_time
-from swarmpy.manager.policy.data_moves import bounded
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots import requests as reboot_requests
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.volumes.data_moves import bounded
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import Transport

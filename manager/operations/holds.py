@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from swarmpy.manager.operations.arbiter import Hold, Stage
 from swarmpy.manager.operations.members import StopRequest, serving_members
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.policy.volume_users import is_away, mounted_volumes, volume_users
 from swarmpy.manager.store.tables import (
     BACKUPS,
     NODES,
@@ -19,10 +18,11 @@ from swarmpy.manager.store.tables import (
     SERVICES,
     TASKS,
     UPGRADES,
-    VOLUME_CLAIMS,
     VOLUME_TRANSFERS,
 )
 from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.users import is_away, mounted_volumes, volume_users
 from swarmpy.model.backup import BackupStatus, BackupWork
 from swarmpy.model.backup_policy import BackupMode
 from swarmpy.model.cluster import Cluster
@@ -179,7 +179,7 @@ def _of_turn(
 def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
     """Return a transfer. A restore and an import are repairs, and so is the move of a replica that is not serving."""
     volume, is_move = transfer.volumes[0], transfer.kind is TransferKind.MOVE
-    owners = (one.service for one in view.find(VOLUME_CLAIMS, "volume", volume))
+    owners = (one.service for one in claims_by(view, "volume", volume))
     service = next((one for name in sorted(owners) for one in view.find(SERVICES, "name", name)), None)
     problem = transfer_cancel_problem(view, transfer)
     is_swap_failing = transfer.step is TransferStep.SWAPPING and bool(transfer.message)
@@ -222,7 +222,7 @@ def transfer_cancel_problem(view: StoreView, transfer: VolumeTransfer) -> str:
 def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activity:
     """Return a backup or a trial restore that is running or due."""
     run, kind = status.work(work), OperationKind(work.value)
-    claims = view.find(VOLUME_CLAIMS, "volume", status.volume)
+    claims = claims_by(view, "volume", status.volume)
     node_id = next(
         (claim.node_id for claim in claims if claim.node_name == status.node and not claim.is_superseded), ""
     )

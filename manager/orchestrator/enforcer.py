@@ -13,7 +13,6 @@ import msgspec
 import structlog
 
 from swarmpy.manager.orchestrator.violations import find_violations
-from swarmpy.manager.policy.companions import readers_left_behind
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
@@ -21,6 +20,8 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.manager.volumes.companions import readers_left_behind
+from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.node import Node
 from swarmpy.model.spec import Placement, TaskSpec
@@ -59,7 +60,7 @@ class ConstraintEnforcer:
                 if after is not None and (before is None or _node_inputs(before) != _node_inputs(after)):
                     self._nodes.add(after.id)
             for claim in (change.after for change in commit.changes_to(VOLUME_CLAIMS) if change.after is not None):
-                copies = () if claim.is_directory else self._store.view().find(VOLUME_CLAIMS, "volume", claim.source)
+                copies = () if claim.is_directory else claims_by(self._store.view(), "volume", claim.source)
                 self._nodes.update(one.node_id for one in copies if one.node_id != claim.node_id and one.left_at)
 
     async def _check_node(self, node_id: str) -> None:

@@ -24,13 +24,13 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.served_ports import previously_served_ports
-from swarmpy.manager.policy.volume_groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
+from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model import features
 from swarmpy.model.members import has_members

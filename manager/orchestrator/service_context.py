@@ -10,7 +10,7 @@ from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, prefers_start_first, trusted_at
-from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, has_affinity
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, has_affinity
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node

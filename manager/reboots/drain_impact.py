@@ -6,13 +6,13 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.companions import has_room, party
-from swarmpy.manager.policy.data_moves import bounded, has_no_other_node, node_warnings
 from swarmpy.manager.policy.swarm_images import can_hold, describe_last_copies
-from swarmpy.manager.policy.volume_users import only_copies
 from swarmpy.manager.reboots.plan import stays_with_its_data, tasks_by_service
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.companions import has_room, party
+from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings
+from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.colocation import available_nodes
 from swarmpy.model.members import has_members
 from swarmpy.model.mounts import local_mounts, writable_mounts

@@ -28,11 +28,12 @@ from swarmpy.manager.membership.group import responsive_members
 from swarmpy.manager.membership.restarts import HandOver, may_restart
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations, describe_blocker
-from swarmpy.manager.policy.volume_affinity import affinity_of
-from swarmpy.manager.policy.volume_groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.raft.types import RaftStatus
-from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.volumes.affinity import affinity_of
+from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
+from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model.members import has_members, member_names
 from swarmpy.model.node import Capability, Node, turn_key
 from swarmpy.model.operation import OperationKind
@@ -160,7 +161,7 @@ def turn_order(node: Node, raft: RaftStatus) -> tuple[bool, bool, bool, str]:
 
 def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
     """Yield the replicas that only the reboot may be keeping from starting elsewhere, without their data."""
-    for name in sorted({claim.service for claim in view.find(VOLUME_CLAIMS, "node_id", node.id)}):
+    for name in sorted({claim.service for claim in claims_by(view, "node_id", node.id)}):
         for service in view.find(SERVICES, "name", name):
             for task in view.find(TASKS, "service_id", service.id):
                 is_placed = task.node_id and (task.node_id != node.id or node.state is not NodeState.DOWN)

@@ -11,11 +11,11 @@ from swarmpy.errors import precondition
 from swarmpy.manager.membership.restarts import manager_problem, summarize
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
-from swarmpy.manager.policy.data_moves import bounded
 from swarmpy.manager.reboots import plan
 from swarmpy.manager.reboots.drain_impact import describe_interruption
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster, require_feature_level
+from swarmpy.manager.volumes.data_moves import bounded
 from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.operation import OperationKind

@@ -24,6 +24,7 @@ from swarmpy.manager.store.tables import (
     Table,
 )
 from swarmpy.manager.upgrades.plan import after_recovery
+from swarmpy.manager.volumes import transitions
 from swarmpy.model import features
 from swarmpy.model.backup_target import BackupTarget, Ownership
 from swarmpy.model.cluster import Cluster
@@ -128,12 +129,9 @@ def _inherited(target: BackupTarget, cluster: Cluster) -> BackupTarget:
 
 
 def _protect_data(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:
-    """Keep the replicas off outdated copies and, with backups, off empty volumes, since the nodes may all be gone."""
     has_backups = bool(state.rows(BACKUP_TARGETS).all())
-    for claim in (one for one in state.rows(VOLUME_CLAIMS).all() if one.has_data):
-        is_pinned, is_unchecked = claim.is_pinned or has_backups, claim.copy is not None
-        changed = msgspec.structs.replace(claim, is_pinned=is_pinned, is_unchecked=is_unchecked)
-        if changed != claim:
+    for claim in state.rows(VOLUME_CLAIMS).all():
+        if (changed := transitions.after_recovery(claim, has_backups=has_backups)) != claim:
             yield _put(VOLUME_CLAIMS, changed, revision)
 
 

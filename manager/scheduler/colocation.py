@@ -11,8 +11,6 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from swarmpy.manager.policy.pending_reasons import PendingReason
-from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
-from swarmpy.manager.policy.volume_groups import VolumeGroup
 from swarmpy.manager.scheduler.data_locality import unavailable_reason
 from swarmpy.manager.scheduler.filters import (
     STATIC_FILTERS,
@@ -25,6 +23,8 @@ from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskAllocation
 from swarmpy.manager.scheduler.placement import PlacementResult, place_on_predecessor_nodes, place_tasks
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
+from swarmpy.manager.volumes.groups import VolumeGroup
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.shared_volumes import START_NODES_LABEL, can_run_on, covers, listed_in, total_reservations
 from swarmpy.model.task import Task

@@ -7,20 +7,21 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.policy.update_policy import PAUSED
-from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
-from swarmpy.manager.policy.volume_groups import is_held_by_other
-from swarmpy.manager.policy.volume_users import is_away
 from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskFootprint
 from swarmpy.manager.scheduler.placement import PlacementResult
-from swarmpy.manager.store.tables import BACKUPS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import BACKUPS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
+from swarmpy.manager.volumes.groups import is_held_by_other
+from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.mounts import is_single_replica
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.shared_volumes import shareable_mounts
 from swarmpy.model.states import Availability, NodeState, TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.reasons import Reason
 
 
@@ -44,7 +45,7 @@ def place_near_data(
         if lacking := affinity.lacking:
             waiting[_lacking_reason(view, requirements.version, task, lacking[0])].append(task.id)
             continue
-        if unchecked := next((claim for claim in affinity.binding if claim.is_unchecked), None):
+        if unchecked := next((claim for claim in affinity.binding if claim.state is DataState.UNCHECKED), None):
             waiting[_waiting_reason(unchecked, "the swarm was restored, and nodes are reconnecting")].append(task.id)
             continue
         for node_id in affinity.node_ids:
@@ -76,7 +77,7 @@ def nodes_with_unclaimed_data(
     service = view.get(SERVICES, version.service_id)
     if service is None or not cluster_spec(view).has_safe_defaults or not is_single_replica(service.spec):
         return set()
-    unclaimed = (name for name in shareable_mounts(version.task) if not view.count(VOLUME_CLAIMS, "volume", name))
+    unclaimed = (name for name in shareable_mounts(version.task) if not claims_by(view, "volume", name))
     counts = Counter(node_id for name in unclaimed for node_id in nodes_with_volume(name))
     return {node_id for node_id, count in counts.items() if count == max(counts.values())}
 
@@ -110,7 +111,7 @@ def _release_advice(view: StoreView, version: ServiceVersion, task: Task, claim:
 
 
 def _lacking_reason(view: StoreView, version: ServiceVersion, task: Task, claim: VolumeClaim) -> PendingReason:
-    where = "is missing from" if claim.is_missing else "is apart from its other data, on"
+    where = "is missing from" if claim.state is DataState.MISSING else "is apart from its other data, on"
     restore = f"to restore it, see `swarmpy alert issues`; {_release_advice(view, version, task, claim)}"
     message = f"waits for its data ({claim.label}), which {where} node {claim.node_name}: {restore}"
     return PendingReason(message, (Reason.WAITING_FOR_VOLUME, Reason.DATA_MISSING))

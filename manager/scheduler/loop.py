@@ -16,9 +16,6 @@ from swarmpy.manager.policy.network_requirements import required_capabilities_by
 from swarmpy.manager.policy.pending_reasons import PendingReason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, has_fallen_back
-from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
-from swarmpy.manager.policy.volume_groups import VolumeGroup, volume_group
-from swarmpy.manager.policy.volume_users import held_by, holding_transfers
 from swarmpy.manager.scheduler.colocation import GroupPlacer
 from swarmpy.manager.scheduler.data_locality import nodes_with_unclaimed_data, place_near_data, predecessor_is_stopping
 from swarmpy.manager.scheduler.explain import explain_nodes
@@ -47,6 +44,9 @@ from swarmpy.manager.store.tables import (
 )
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
+from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
+from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node

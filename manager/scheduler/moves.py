@@ -8,13 +8,13 @@ from itertools import islice
 from typing import Final
 
 from swarmpy.manager.policy.rebalance import RebalancePlan, is_rebalancing
-from swarmpy.manager.policy.volume_groups import volume_group
 from swarmpy.manager.scheduler.balance import RebalanceNode, build_balance_tree
 from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason, remaining_capacity
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet
 from swarmpy.manager.scheduler.placement import rank_node, spread_values
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Move, Service

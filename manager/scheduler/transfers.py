@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from swarmpy.manager.policy.pending_reasons import PendingReason
-from swarmpy.manager.policy.volume_users import held_by, holding_transfers
 from swarmpy.manager.scheduler.filters import NodeRequirements
 from swarmpy.manager.scheduler.nodes import NodeSet
 from swarmpy.manager.scheduler.placement import PlacementResult, place_tasks
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.model.task import Task
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.reasons import Reason

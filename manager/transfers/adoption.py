@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from swarmpy.errors import precondition
-from swarmpy.manager.policy.volume_users import active_transfer, current_claims, data_nodes, is_away, volume_users
-from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import claims
 from swarmpy.manager.transfers.requests import node_name
+from swarmpy.manager.volumes.transitions import hand_over
+from swarmpy.manager.volumes.users import active_transfer, current_claims, data_nodes, is_away, volume_users
 from swarmpy.model.node import Node
-from swarmpy.model.states import TaskState
 from swarmpy.model.volume_copy import VolumeCopy
 
 
@@ -35,15 +31,6 @@ def adopt(tx: Transaction, volume: str, node: Node, copy: VolumeCopy) -> list[st
             )
     hand_over(tx, volume, old_node_id, node, copy)
     return replicas
-
-
-def hand_over(tx: Transaction, volume: str, old_node_id: str, node: Node, copy: VolumeCopy | None = None) -> None:
-    """Send the replicas that had their data on the old node to `node`. Their tasks on the old node are given up."""
-    users = [user for user in volume_users(tx, (volume,)) if user.task.is_wanted and user.task.node_id]
-    claims.repoint(tx, {volume: copy or VolumeCopy()}, old_node_id, node)
-    for task in (user.task for user in users if user.task.node_id == old_node_id and user.task.slot):
-        reason = f"its data is now on node {node.name}"
-        tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
 
 
 def _replaced_node(view: StoreView, volume: str, node: Node) -> str:

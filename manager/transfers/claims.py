@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.companions import Slot, party, tasks_on
-from swarmpy.manager.policy.volume_groups import group_of_service
-from swarmpy.manager.policy.volume_users import VolumeUser, claims_on, current_claims, volume_users
-from swarmpy.manager.store.tables import NODES, SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes import transitions
+from swarmpy.manager.volumes.companions import party, tasks_on
+from swarmpy.manager.volumes.groups import group_of_service
+from swarmpy.manager.volumes.location import Slot
+from swarmpy.manager.volumes.users import VolumeUser, claims_on, current_claims, volume_users
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import can_run_on, shareable_volumes
-from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id
+from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.model.volume_copy import VolumeCopy
 from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 
@@ -26,7 +26,7 @@ def affected_claims(view: StoreView, transfer: VolumeTransfer) -> list[VolumeCla
     """Return the current claims on the transfer's two nodes, and those of `strays`. Other replicas keep theirs."""
     nodes, strayed = (transfer.old_node_id, transfer.node_id), strays(view, transfer)
     claims = current_claims(view, transfer.volumes)
-    return [claim for claim in claims if claim.node_id in nodes or (claim.service, claim.slot) in strayed]
+    return [claim for claim in claims if claim.node_id in nodes or claim.owner in strayed]
 
 
 def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser]:
@@ -34,7 +34,7 @@ def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser
 
     The tasks that come along without mounting any of the volumes are included as long as they are wanted.
     """
-    slots = {(claim.service, claim.slot) for claim in affected_claims(view, transfer)} | strays(view, transfer)
+    slots = {claim.owner for claim in affected_claims(view, transfer)} | strays(view, transfer)
     nodes = {transfer.old_node_id, transfer.node_id} - {""}
     users = {u.task.id: u for u in volume_users(view, transfer.volumes) if u.task.node_id in nodes or u.slot in slots}
     if not transfer.is_in_place:
@@ -55,11 +55,11 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
         return set()
     claims, current = claims_on(view, transfer.volumes), current_claims(view, transfer.volumes)
     users = [user for user in volume_users(view, transfer.volumes) if user.task.node_id]
-    at_home = {(claim.service, claim.slot) for claim in current if claim.node_id == transfer.old_node_id}
-    homes = {claim.node_id for claim in claims if (claim.service, claim.slot) in at_home}
-    sharers = {(claim.service, claim.slot) for claim in claims if claim.node_id in homes}
+    at_home = {claim.owner for claim in current if claim.node_id == transfer.old_node_id}
+    homes = {claim.node_id for claim in claims if claim.owner in at_home}
+    sharers = {claim.owner for claim in claims if claim.node_id in homes}
     sharers.update(user.slot for user in users if user.task.node_id in homes)
-    away = {(claim.service, claim.slot) for claim in current} | {user.slot for user in users if user.task.is_wanted}
+    away = {claim.owner for claim in current} | {user.slot for user in users if user.task.is_wanted}
     nodes = list(filter(None, (view.get(NODES, one) for one in (transfer.old_node_id, transfer.node_id))))
 
     def belongs(slot: Slot, service: Service) -> bool:
@@ -71,20 +71,13 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
     return {slot for slot in away - at_home for one in view.find(SERVICES, "name", slot[0]) if belongs(slot, one)}
 
 
-def pin(tx: Transaction, transfer: VolumeTransfer) -> None:
-    """Tie the replicas to their present data, so that they return to it if the transfer fails."""
-    users = list(volume_users(tx, transfer.volumes))
-    for claim in affected_claims(tx, transfer):
-        _put(tx, replace(claim, is_pinned=True, is_released=False, used_at=_after_assigned_tasks(claim, users)))
-
-
 def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mapping[str, VolumeCopy]) -> None:
     """Send the replicas to the new copy. What `strays` have written on third nodes stays, and is reported."""
     nodes = (transfer.old_node_id, node.id)
     stray_copies = [claim for claim in affected_claims(tx, transfer) if claim.node_id not in nodes]
     for claim in stray_copies:
-        _put(tx, replace(claim, left_at=transfer.updated_at))
-    repoint(tx, copies, transfer.old_node_id, node, stray_copies)
+        transitions.leave_behind(tx, replace(claim, left_at=transfer.updated_at))
+    transitions.repoint(tx, copies, transfer.old_node_id, node, stray_copies)
 
 
 def left_copies(view: StoreView, transfer: VolumeTransfer) -> list[VolumeClaim]:
@@ -92,62 +85,3 @@ def left_copies(view: StoreView, transfer: VolumeTransfer) -> list[VolumeClaim]:
     claims = claims_on(view, transfer.volumes)
     left = (claim for claim in claims if claim.is_superseded and claim.left_at >= transfer.created_at)
     return [claim for claim in left if claim.node_id != transfer.old_node_id]
-
-
-def repoint(
-    tx: Transaction,
-    volumes: Mapping[str, VolumeCopy],
-    old_node_id: str,
-    node: Node,
-    others: Collection[VolumeClaim] = (),
-) -> None:
-    """Make `node` the place of the data that the replicas had on the old node, in `others`, or nowhere any more.
-
-    Args:
-        volumes: the node's copy of each volume, by name. The claims have it from the start, in case it is lost at once.
-    """
-    can_store_copy = cluster_level(tx) >= features.VOLUME_COPIES
-    users, claims = list(volume_users(tx, volumes)), claims_on(tx, volumes)
-    elsewhere = {_key(one) for one in current_claims(tx, volumes) if one.node_id not in (old_node_id, node.id)}
-    elsewhere.difference_update(map(_key, others))
-    newest = {_key(claim): claim for claim in claims if _key(claim) not in elsewhere}
-    for claim in claims:
-        if _key(claim) in newest and claim.node_id != node.id:
-            _put(tx, replace(claim, is_superseded=True, is_pinned=False))
-    unclaimed = set(volumes).difference(claim.source for claim in claims)
-    for old in (*newest.values(), *(VolumeClaim("", "", ANY_SLOT, volume, "") for volume in sorted(unclaimed))):
-        copy = volumes[old.source]
-        new = VolumeClaim(
-            id=claim_id(old.service, old.slot, node.id, old.source),
-            service=old.service,
-            slot=old.slot,
-            source=old.source,
-            node_id=node.id,
-            node_name=node.name,
-            used_at=_after_assigned_tasks(old, users),
-            is_pinned=True,
-            copy=replace(copy, is_empty=False) if can_store_copy and copy.is_known else None,
-        )
-        _put(tx, new)
-
-
-def _key(claim: VolumeClaim) -> tuple[str, int, str]:
-    return claim.service, claim.slot, claim.source
-
-
-def _after_assigned_tasks(claim: VolumeClaim, users: Collection[VolumeUser]) -> float:
-    """Return a `used_at` just after the creation of the slot's newest task that has a node.
-
-    A late report from an old task then cannot supersede the new claim, but a report from the slot's next task can.
-    The current time would be too late, because that next task may already exist and be waiting for a node.
-    """
-    assigned = (u.task.created_at for u in users if u.task.node_id and u.slot == (claim.service, claim.slot))
-    return math.nextafter(max((claim.used_at, *assigned)), math.inf)
-
-
-def _put(tx: Transaction, claim: VolumeClaim) -> None:
-    stored = tx.get(VOLUME_CLAIMS, claim.id)
-    if stored is None:
-        tx.create(VOLUME_CLAIMS, claim)
-    else:
-        tx.update(VOLUME_CLAIMS, replace(claim, version=stored.version))

@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection, Sequence
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.manager.policy.companions import is_met, needed_services, party
-from swarmpy.manager.policy.volume_users import VolumeUser
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
+from swarmpy.manager.volumes.companions import is_met, needed_services, party
+from swarmpy.manager.volumes.users import VolumeUser
 from swarmpy.model.constraints import parse
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion, version_id

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from swarmpy.aio.cancellation import race
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.policy.volume_users import is_away
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
@@ -22,6 +21,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.transfers import plan
 from swarmpy.manager.transfers.claims import affected_users, left_copies
 from swarmpy.manager.transfers.sources import NodeCalls, Source
+from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.task import sanitize_text
 from swarmpy.model.volume_copy import VolumeCopy

@@ -25,13 +25,14 @@ from msgspec.structs import replace
 
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
-from swarmpy.manager.policy.volume_affinity import has_affinity
-from swarmpy.manager.policy.volume_users import VolumeUser, is_away, volume_users
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import claims
 from swarmpy.manager.transfers.requests import obstacle
+from swarmpy.manager.volumes import transitions
+from swarmpy.manager.volumes.affinity import has_affinity
+from swarmpy.manager.volumes.users import VolumeUser, is_away, volume_users
 from swarmpy.model.states import Availability, TaskState
 from swarmpy.model.task import sanitize_text
 from swarmpy.model.volume_copy import VolumeCopy
@@ -92,7 +93,7 @@ def stop_tasks(now_s: float, tx: Transaction, transfer: VolumeTransfer) -> Volum
     if problem := obstacle(tx, transfer):
         return failed(transfer, problem)
     users = [user for user in claims.affected_users(tx, transfer) if user.task.is_wanted]
-    claims.pin(tx, transfer)
+    transitions.pin(tx, claims.affected_claims(tx, transfer))
     reason = f"stopped for the {transfer.kind} of volume {transfer.name}"
     for task, _ in users:
         if task.node_id:

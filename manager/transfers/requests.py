@@ -10,21 +10,22 @@ from msgspec.structs import replace
 from swarmpy.errors import precondition
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
-from swarmpy.manager.policy.companions import party, tasks_on
-from swarmpy.manager.policy.data_moves import placement_obstacle
-from swarmpy.manager.policy.volume_affinity import affinity_of, is_orphaned
-from swarmpy.manager.policy.volume_groups import VolumeGroup, volume_group
-from swarmpy.manager.policy.volume_users import (
+from swarmpy.manager.store.limits import MAX_CHANGES
+from swarmpy.manager.store.tables import NODES, SERVICES, VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.transfers.claims import affected_claims, affected_users, strays
+from swarmpy.manager.volumes.affinity import affinity_of
+from swarmpy.manager.volumes.companions import party, tasks_on
+from swarmpy.manager.volumes.data_moves import placement_obstacle
+from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
+from swarmpy.manager.volumes.location import claims_by, is_orphaned
+from swarmpy.manager.volumes.users import (
     VolumeUser,
     claims_on,
     data_nodes,
     mounted_volumes,
 )
-from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import NODES, SERVICES, VOLUME_CLAIMS, VOLUME_TRANSFERS
-from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
-from swarmpy.manager.transfers.claims import affected_claims, affected_users, strays
 from swarmpy.model import features
 from swarmpy.model.node import Node
 from swarmpy.model.shared_volumes import covers, shareable_mounts
@@ -90,7 +91,7 @@ def node_name(view: StoreView, node_id: str) -> str:
     """Return a node's name. Of a removed node, only its claims still have it."""
     if (node := view.get(NODES, node_id)) is not None:
         return node.name
-    return next((claim.node_name for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)), node_id)
+    return next((claim.node_name for claim in claims_by(view, "node_id", node_id)), node_id)
 
 
 def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Iterator[str]:
@@ -124,7 +125,7 @@ def _data_problems(view: StoreView, transfer: VolumeTransfer, task_count: int) -
             yield f"the newest data of {volume} is on node {node_name(view, nodes[0])}, not on {expected}"
     strayed = strays(view, transfer)
     for claim in () if transfer.is_in_place else affected_claims(view, transfer):
-        is_own = not is_orphaned(view, claim) and (claim.service, claim.slot) not in strayed
+        is_own = not is_orphaned(view, claim) and claim.owner not in strayed
         if claim.node_id == transfer.node_id and is_own:
             yield f"{claim.service}.{claim.slot} has its own data in {claim.location}: choose another node"
     latest = {claim.source: claim for claim in affected_claims(view, transfer) if claim.node_id == transfer.old_node_id}

@@ -1,5 +1,6 @@
 """Volume claims: the stored record of which node holds the data that a service's replica has written."""
 
+from enum import Enum, auto
 from typing import Final
 
 from swarmpy.model.base import Model
@@ -7,6 +8,16 @@ from swarmpy.model.volume_copy import VolumeCopy
 
 ANY_SLOT: Final = 0
 """The slot of a claim without a service, on a volume that a transfer has filled before any replica used it."""
+
+
+class DataState(Enum):
+    """The state of a claim's copy, derived from its flags. The first that applies counts."""
+
+    GONE = auto()  # void or superseded
+    RELEASED = auto()
+    MISSING = auto()
+    UNCHECKED = auto()
+    PRESENT = auto()
 
 
 class OtherCopy(Model, frozen=True):
@@ -22,9 +33,7 @@ class OtherCopy(Model, frozen=True):
 class VolumeClaim(Model, frozen=True):
     """States that a slot of a service has written to a local volume or directory on one node.
 
-    A claim names its service by name, so that it outlives the service. The dispatcher writes all fields but
-    `is_released`, which the API sets. The API also clears `left_at`. A volume transfer pins and supersedes claims, and
-    creates those on the new copy.
+    A claim names its service by name, so that it outlives the service. Only `manager/volumes/` writes it.
 
     Attributes:
         service: the service's name, case-folded.
@@ -65,6 +74,15 @@ class VolumeClaim(Model, frozen=True):
     is_missing: bool = False
     other_copy: OtherCopy | None = None
     is_unchecked: bool = False
+
+    @property
+    def owner(self) -> tuple[str, int]:
+        return self.service, self.slot
+
+    @property
+    def state(self) -> DataState:
+        flags = (not self.has_data, self.is_released, self.is_missing, self.is_unchecked, True)
+        return next(state for state, applies in zip(DataState, flags, strict=True) if applies)
 
     @property
     def has_data(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.manager.backups.coverage import data_in_use
-from swarmpy.manager.policy.volume_users import data_nodes
+from swarmpy.manager.volumes.users import data_nodes
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.spec import Placement
 from swarmpy.model.states import Availability

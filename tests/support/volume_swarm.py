@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
 
-from swarmpy.manager.dispatcher.volume_claims import VolumeClaimRecorder
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.spec import Mount, Placement, Resources, UpdateConfig

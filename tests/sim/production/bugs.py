@@ -11,15 +11,15 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from swarmpy.manager.backups import plan as backup_plan
-from swarmpy.manager.dispatcher import volume_claims
 from swarmpy.manager.operations import arbiter, holds
-from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots.plan import Turn
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.transfers import plan as transfer_plan
 from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.transfers.sources import MoveSource
+from swarmpy.manager.volumes import recorder, transitions
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.model.operation import OperationKind
 from tests.sim.raft.planted import Patch, always
 
@@ -171,7 +171,7 @@ BUGS = {
         seed=5,
     ),
     "a replica starts empty if its node lacks the volume": Bug(
-        (Patch(volume_claims, "with_reports", _voiding_missing_claims),),
+        tuple(Patch(module, "with_reports", _voiding_missing_claims) for module in (recorder, transitions)),
         needed={"lose_disk"},
         symptom="rule 10: .* is empty",
         seed=2,

@@ -14,8 +14,8 @@ from swarmpy.manager.hooks.jobs import can_start, job_spec
 from swarmpy.manager.hooks.loop import TAKEOVER_GRACE_S, HookRunner
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.policy.history import earlier_versions
-from swarmpy.manager.policy.volume_affinity import affinity_of
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
+from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.history import VersionOutcome

@@ -15,13 +15,14 @@ The volume of `redis` takes all of them along too, unless the new node has a rep
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
-from swarmpy.manager.policy.volume_affinity import affinity_with, mounts_by_source
-from swarmpy.manager.policy.volume_groups import VolumeGroup, group_of_service, volume_group
-from swarmpy.manager.policy.volume_users import VolumeUser, current_claims, mounted_volumes
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.affinity import affinity_of
+from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
+from swarmpy.manager.volumes.location import Slot, claims_by, mounts_by_source
+from swarmpy.manager.volumes.users import VolumeUser, current_claims, mounted_volumes
 from swarmpy.model.constraints import SERVICE, Constraint, parse
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, version_id
@@ -29,9 +30,6 @@ from swarmpy.model.shared_volumes import can_run_on
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import ModeKind, RestartCondition, VolumeAffinity
 from swarmpy.model.task import Task
-
-Slot: TypeAlias = tuple[str, int]
-"""A service's case-folded name and a slot, as in a volume claim."""
 
 
 class Replica(NamedTuple):
@@ -118,10 +116,9 @@ def readers_left_behind(view: StoreView, node_id: str) -> Iterator[tuple[Task, s
             continue
         newest, service = group.data[0], group.service
         node = view.get(NODES, newest.node_id)
-        was_here = any(claim.node_id == node_id for claim in view.find(VOLUME_CLAIMS, "volume", newest.source))
+        was_here = any(claim.node_id == node_id for claim in claims_by(view, "volume", newest.source))
         is_free = (
-            service.spec.restart.condition is not RestartCondition.NONE
-            and not affinity_with(view, task, version).claims
+            service.spec.restart.condition is not RestartCondition.NONE and not affinity_of(view, task, version).claims
         )
         if was_here and is_free and node is not None and has_room(view, service, node, 1):
             yield task, f"the services that write to {newest.label} have moved to node {node.name}"
@@ -131,7 +128,7 @@ def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Rep
     """Return the replicas of a node. Only the volumes that have data there count, and the `named` ones."""
     node, users = view.get(NODES, node_id) or Node(id=node_id), list(tasks_on(view, node_id))
     mounted = {user.task.id: mounted_volumes(user.version, user.task, node) for user in users}
-    sources = {claim.source for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)}.union(*mounted.values())
+    sources = {claim.source for claim in claims_by(view, "node_id", node_id)}.union(*mounted.values())
     claims = [one for one in current_claims(view, sources) if one.node_id == node_id and not one.is_directory]
     with_data = {claim.source for claim in claims if not claim.is_released}.union(named)
     found: dict[Slot, set[str]] = {}
@@ -142,7 +139,7 @@ def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Rep
             version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
             task = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=claim.slot)
             if version is not None and claim.source in mounts_by_source(version, task, node):
-                found.setdefault((claim.service, claim.slot), set()).add(claim.source)
+                found.setdefault(claim.owner, set()).add(claim.source)
     return [
         Replica(service, slot, _needed_volumes(view, service, volumes) & with_data)
         for (name, slot), volumes in sorted(found.items())

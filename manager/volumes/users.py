@@ -6,16 +6,16 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.policy.volume_affinity import expand_source, implied_claims, is_orphaned, is_overtaken
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_orphaned, newest_claims, with_implied
 from swarmpy.model.hook import owner_name
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.model.volume_transfer import VolumeTransfer
 
 
@@ -30,7 +30,7 @@ class VolumeUser(NamedTuple):
         return f"{self.version.name}.{self.task.place}"
 
     @property
-    def slot(self) -> tuple[str, int]:
+    def slot(self) -> Slot:
         """The service and the slot, as in its claims."""
         return owner_name(self.version.name).casefold(), self.task.slot
 
@@ -74,19 +74,14 @@ def require_stopped(view: StoreView, volumes: Collection[str], node_id: str) -> 
 
 def claims_on(view: StoreView, volumes: Collection[str]) -> list[VolumeClaim]:
     """Return all claims on the volumes, oldest first, including those of tasks that are not recorded yet."""
-    claims = {claim.id: claim for claim in view.all(VOLUME_CLAIMS) if claim.source in volumes}
-    for user in volume_users(view, volumes):
-        for claim in implied_claims(view, user.task):
-            if claim.source in volumes and (claim.id not in claims or claims[claim.id].used_at < claim.used_at):
-                claims[claim.id] = claim
-    return sorted(claims.values(), key=lambda claim: (claim.used_at, claim.id))
+    stored = (claim for volume in volumes for claim in claims_by(view, "volume", volume))
+    claims = with_implied(view, stored, (user.task for user in volume_users(view, volumes)))
+    return [claim for claim in reversed(claims) if claim.source in volumes]
 
 
 def current_claims(view: StoreView, volumes: Collection[str]) -> list[VolumeClaim]:
     """Return the claim on each slot's newest data in each of the volumes, oldest first."""
-    valid = [claim for claim in claims_on(view, volumes) if claim.has_data and not is_overtaken(view, claim)]
-    newest = {(claim.service, claim.slot, claim.source): claim for claim in valid}
-    return [claim for claim in valid if newest[claim.service, claim.slot, claim.source] is claim]
+    return newest_claims(view, (claim.owner for claim in claims_on(view, volumes)), volumes)[::-1]
 
 
 def data_nodes(view: StoreView, volume: str) -> list[str]:
@@ -104,20 +99,20 @@ def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
 
     That is each slot's newest data, and data that was left behind without a user's acknowledgment.
     """
-    here = {claim.source for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)}
-    here.update(claim.source for task in view.find(TASKS, "node_id", node_id) for claim in implied_claims(view, task))
-    current = set(current_claims(view, here))
+    claims = with_implied(view, claims_by(view, "node_id", node_id), view.find(TASKS, "node_id", node_id))
+    current = set(newest_claims(view, (claim.owner for claim in claims), {claim.source for claim in claims}))
 
     def is_missed(claim: VolumeClaim) -> bool:
         for service in view.find(SERVICES, "name", claim.service):
             setting = service.spec.task.placement.volume_affinity
             if setting is VolumeAffinity.NONE or (claim.is_directory and not setting):
                 return False  # a cache, or a directory that may well be on a shared file system
-            return claim.is_left_behind or (claim in current and not claim.is_released and not claim.is_missing)
+            return claim.is_left_behind or (
+                claim in current and claim.state in (DataState.PRESENT, DataState.UNCHECKED)
+            )
         return False
 
-    found = (claim for claim in claims_on(view, here) if claim.node_id == node_id and is_missed(claim))
-    return sorted(found, key=lambda claim: claim.id)
+    return sorted(filter(is_missed, claims), key=lambda claim: claim.id)
 
 
 def active_transfer(view: StoreView, volume: str) -> VolumeTransfer | None:

@@ -12,10 +12,10 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.dispatcher.endpoints import service_endpoint
-from swarmpy.manager.policy.volume_groups import required_copies
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.transfers.adoption import adopt
+from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup import BackupPoint, BackupStatus
 from swarmpy.model.states import Availability, Defaults, NodeState, VolumeAffinity

@@ -24,16 +24,10 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 
-from swarmpy.manager.policy.volume_affinity import (
-    VolumeNodeAffinity,
-    affinity_with,
-    has_affinity,
-    implied_claims,
-    is_orphaned,
-    is_rebooting,
-)
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
+from swarmpy.manager.volumes.location import claims_by, is_orphaned, newest_claims, newest_first
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, version_id
@@ -126,7 +120,7 @@ class VolumeGroup:
 
     def affinity(self, task: Task) -> VolumeNodeAffinity:
         """Return a task's volume affinity as a member. It binds the task if the group is tied to its node."""
-        own = affinity_with(self._view, task, self._version)
+        own = affinity_of(self._view, task, self._version)
         claims = tuple(claim for claim in own.latest if not self._is_outdated(claim))
         binding = tuple(claim for claim in claims if claim in own.binding)
         binding = binding or tuple(claim for claim in claims if self._holds_back(claim))
@@ -145,7 +139,7 @@ class VolumeGroup:
 
     def warning(self, task: Task, node_id: str) -> str:
         """Return what `service ps` shows for a task on this node; empty if it misses no data."""
-        own = affinity_with(self._view, task, self._version)
+        own = affinity_of(self._view, task, self._version)
         if warning := own.warning(node_id):
             return warning
         for volume in self._own_volumes:
@@ -167,11 +161,11 @@ class VolumeGroup:
         """
         for claim in self.claims if left.source in self.shared else ():
             is_same_copy = (claim.source, claim.node_id) == (left.source, left.node_id) and claim.id != left.id
-            if not is_same_copy or claim.service not in self.services or self._waits_for(*_slot(claim), claim.node_id):
+            if not is_same_copy or claim.service not in self.services or self._waits_for(*claim.owner, claim.node_id):
                 continue
             if self._is_away(claim.node_id) or not self._is_in_use(claim):
                 yield claim
-                stored = self._view.find(VOLUME_CLAIMS, "slot", slot_key(*_slot(claim)))
+                stored = claims_by(self._view, "slot", slot_key(*claim.owner))
                 yield from (one for one in stored if one.source == claim.source and one.used_at < claim.used_at)
 
     @cached_property
@@ -179,15 +173,9 @@ class VolumeGroup:
         """The claim of each slot, of a member or a removed service, on its newest data in each volume; newest first."""
         view, specs = self._view, (service.spec for service in self.services.values())
         volumes = self.shared.union(*(shareable_mounts(spec.task) for spec in specs))
-        known = {claim.id: claim for volume in volumes for claim in view.find(VOLUME_CLAIMS, "volume", volume)}
-        for claim in (claim for _, task in self._tasks for claim in implied_claims(view, task)):
-            if claim.source in volumes and (claim.id not in known or known[claim.id].used_at < claim.used_at):
-                known[claim.id] = claim
-        newest: dict[tuple[str, int, str], VolumeClaim] = {}
-        for claim in sorted(known.values(), key=lambda claim: (claim.used_at, claim.id), reverse=True):
-            if claim.has_data and (claim.service in self.services or is_orphaned(view, claim)):
-                newest.setdefault((*_slot(claim), claim.source), claim)
-        return list(newest.values())
+        stored = (claim for volume in volumes for claim in claims_by(view, "volume", volume))
+        slots = [claim.owner for claim in stored if claim.service in self.services or is_orphaned(view, claim)]
+        return newest_claims(view, (*slots, *((name, task.slot) for name, task in self._tasks)), volumes)
 
     def _current(self, volume: str) -> list[VolumeClaim]:
         return self._current_by_volume.get(volume, [])
@@ -195,8 +183,7 @@ class VolumeGroup:
     @cached_property
     def _all_current(self) -> list[VolumeClaim]:
         """The current claims on all shared volumes, without the released ones; newest first."""
-        claims = (claim for volume in self.shared for claim in self._current(volume) if not claim.is_released)
-        return sorted(claims, key=lambda claim: (claim.used_at, claim.id), reverse=True)
+        return newest_first(claim for volume in self.shared for claim in self._current(volume) if not claim.is_released)
 
     @cached_property
     def _current_by_volume(self) -> dict[str, list[VolumeClaim]]:
@@ -229,10 +216,10 @@ class VolumeGroup:
 
     def _is_in_use(self, claim: VolumeClaim) -> bool:
         """Return whether the claim's slot has a wanted task, and still writes to its volume."""
-        return _slot(claim) in self._wanted_slots and _writes(self.services[claim.service], claim.source)
+        return claim.owner in self._wanted_slots and _writes(self.services[claim.service], claim.source)
 
     def _is_leaving(self, claim: VolumeClaim) -> bool:
-        return self._is_in_use(claim) and self._wanted_slots[_slot(claim)] not in ("", claim.node_id)
+        return self._is_in_use(claim) and self._wanted_slots[claim.owner] not in ("", claim.node_id)
 
     def _will_move(self, claim: VolumeClaim) -> bool:
         """Return whether a claim's slot is free to start on another node, and will take its followers along."""
@@ -260,8 +247,8 @@ class VolumeGroup:
 
     def _is_tied(self, node_id: str) -> bool:
         if node_id not in self._ties:
-            stored = (claim for name in self.services for claim in self._view.find(VOLUME_CLAIMS, "service", name))
-            slots = {_slot(claim) for claim in stored if claim.node_id == node_id}
+            stored = (claim for name in self.services for claim in claims_by(self._view, "service", name))
+            slots = {claim.owner for claim in stored if claim.node_id == node_id}
             slots.update((name, task.slot) for name, task in self._tasks if task.node_id == node_id)
             self._ties[node_id] = (
                 any(claim.node_id == node_id and not self._may_leave(claim) for claim in self._all_current)
@@ -281,7 +268,7 @@ class VolumeGroup:
         service = self.services[name]
         version = self._view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
         task = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
-        binding = () if version is None else affinity_with(self._view, task, version).binding
+        binding = () if version is None else affinity_of(self._view, task, version).binding
         return any(claim.node_id == node_id for claim in binding)
 
     def _is_only_node(self, node_id: str) -> bool:
@@ -321,7 +308,7 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
         if volume in users or (volume.startswith(f"{service.stack}_") and not _is_remote(view, volume)):
             shared.add(volume)
     for volume in (name for name in users.keys() & mounts.keys() if mounts[name].read_only):
-        if any(one.has_data and is_orphaned(view, one) for one in view.find(VOLUME_CLAIMS, "volume", volume)):
+        if any(one.has_data and is_orphaned(view, one) for one in claims_by(view, "volume", volume)):
             shared.add(volume)
     return None if shared.isdisjoint(mounts) else VolumeGroup(view, version, services, shared)
 
@@ -342,13 +329,13 @@ def placement_affinity(view: StoreView, task: Task, version: ServiceVersion | No
     if version is None:
         return VolumeNodeAffinity()
     group = volume_group(view, version)
-    return affinity_with(view, task, version) if group is None else group.affinity(task)
+    return affinity_of(view, task, version) if group is None else group.affinity(task)
 
 
 def required_copies(view: StoreView, task: Task, version: ServiceVersion) -> dict[str, VolumeCopy]:
     """Return, by volume name, the copies that a task's node must have before it starts the task."""
     group = volume_group(view, version)
-    claims = affinity_with(view, task, version).binding if group is None else group.required_claims(task)
+    claims = affinity_of(view, task, version).binding if group is None else group.required_claims(task)
     return {claim.source: claim.copy for claim in claims if claim.copy is not None and claim.node_id == task.node_id}
 
 
@@ -408,7 +395,7 @@ def _can_join(service: Service) -> bool:
 
 def _is_remote(view: StoreView, volume: str) -> bool:
     """Return whether a node runs a task with this volume but does not have it, so that it is on a file server."""
-    tasks = (view.get(TASKS, claim.task_id) for claim in view.find(VOLUME_CLAIMS, "volume", volume) if claim.is_void)
+    tasks = (view.get(TASKS, claim.task_id) for claim in claims_by(view, "volume", volume) if claim.is_void)
     return any(task is not None and task.occupies_node for task in tasks)
 
 
@@ -416,7 +403,3 @@ def _is_same_volume(one: Mount, other: Mount) -> bool:
     """Return whether two mounts of one name can share it. Nodes keep a deployer from using another stack's volume."""
     stacks = {mount.labels.get(OWNER_LABEL) or mount.labels.get(STACK_LABEL) for mount in (one, other)} - {None}
     return len(stacks) < 2 or not any(OWNER_LABEL in mount.labels for mount in (one, other))
-
-
-def _slot(claim: VolumeClaim) -> tuple[str, int]:
-    return claim.service, claim.slot

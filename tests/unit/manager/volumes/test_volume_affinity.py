@@ -8,8 +8,8 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.data_overrides import release_claims
-from swarmpy.manager.dispatcher import volume_claims
 from swarmpy.manager.store.tables import VOLUME_CLAIMS
+from swarmpy.manager.volumes import recorder
 from swarmpy.model.required_levels import required_levels
 from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState, VolumeAffinity
 from swarmpy.model.volume_claim import VolumeClaim
@@ -241,7 +241,7 @@ async def test_a_removed_volume_is_forgotten():
 
 
 async def test_claims_of_removed_services_are_bounded(monkeypatch):
-    monkeypatch.setattr(volume_claims, "MAX_ORPHANS_PER_NODE", 2)
+    monkeypatch.setattr(recorder, "MAX_ORPHANS_PER_NODE", 2)
     async with three_nodes() as swarm:
         for number, source in enumerate(["old", "/1", "/2", "/3"]):
             await swarm.deploy(database(source, name=f"s{number}"))
@@ -307,7 +307,7 @@ async def test_scaling_down_keeps_a_low_slot_that_waits_for_its_node():
 
 
 async def test_claims_on_directories_that_a_service_no_longer_mounts_are_bounded(monkeypatch):
-    monkeypatch.setattr(volume_claims, "MAX_ORPHANS_PER_NODE", 2)
+    monkeypatch.setattr(recorder, "MAX_ORPHANS_PER_NODE", 2)
     async with three_nodes() as swarm:
         for number in range(8):
             await swarm.deploy(database(f"/releases/{number}", constraints=("node.id==a",)))

@@ -19,9 +19,9 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.manager.policy.volume_users import active_transfer, current_claims, is_away
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
+from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
 from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.states import NodeState

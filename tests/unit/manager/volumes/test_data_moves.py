@@ -9,8 +9,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.policy import ALERT_AFTER_S
 from swarmpy.manager.api.data_overrides import acknowledge_data, release_claims
-from swarmpy.manager.policy.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.model.states import Availability, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.cluster import TaskBehavior
 from tests.support.volume_swarm import NFS, PER_SLOT, database, three_nodes

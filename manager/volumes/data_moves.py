@@ -6,16 +6,11 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.manager.policy.volume_affinity import (
-    VolumeNodeAffinity,
-    affinity_with,
-    data_left_behind,
-    has_affinity,
-    is_orphaned,
-)
-from swarmpy.manager.policy.volume_groups import VolumeGroup, group_of_service, volume_group
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
+from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
+from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_orphaned
 from swarmpy.model import colocation, renames
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.members import has_members, member_names, missing_members
@@ -65,7 +60,7 @@ def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
     group = volume_group(view, version)
     for slot in _slots(view, spec, service_id):
         task = Task(id="", service_id=service_id, spec_version=0, slot=slot)
-        affinity = affinity_with(view, task, version)
+        affinity = affinity_of(view, task, version)
         binding = affinity.binding if group is None else group.affinity(task).binding
         for claim in affinity.latest:
             if not claim.is_released:
@@ -124,7 +119,7 @@ def node_warnings(
     warnings: list[str] = []
     verb = "is" if changed is None else "stays"  # `node uninstall --volumes` deletes the data
     running = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.is_wanted}
-    claimed = {claim.service for claim in view.find(VOLUME_CLAIMS, "node_id", node.id)}
+    claimed = {claim.service for claim in claims_by(view, "node_id", node.id)}
     for service in sorted(view.all(SERVICES), key=lambda service: service.name):
         name = service.name.casefold()
         if is_helper(name) or name in ignored_services or (service.id not in running and name not in claimed):
@@ -277,7 +272,7 @@ def _renamed_stack_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]
         return
     own = {data.claim.source for data in replica_data(view, spec)}
     for mount in (one for one in renames.stack_volumes(spec) if one in kept and one.source not in own):
-        is_new = not view.count(VOLUME_CLAIMS, "volume", mount.source)
+        is_new = not claims_by(view, "volume", mount.source)
         if is_new and (names := sorted(set(_volumes_in_other_stacks(view, spec, stack, mount.source)))):
             yield (
                 f"volume {mount.source} starts empty; if the stack was renamed, its data is in "

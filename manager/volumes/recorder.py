@@ -13,9 +13,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.manager.dispatcher.volume_reports import depends_on_other_nodes, rejoined_host, with_reports
-from swarmpy.manager.policy.volume_affinity import affinity_of, can_store_claims, implied_claims, is_orphaned
-from swarmpy.manager.policy.volume_groups import volume_group
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
@@ -23,7 +20,11 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.manager.transfers.adoption import hand_over
+from swarmpy.manager.volumes import transitions
+from swarmpy.manager.volumes.affinity import affinity_of, can_store_claims
+from swarmpy.manager.volumes.groups import volume_group
+from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned
+from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_host, with_reports
 from swarmpy.model import features
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.service import DataLeftBehind
@@ -125,7 +126,7 @@ class VolumeClaimRecorder:
                 self._nodes.add(claim.node_id)  # a transfer or a user has written it
         for service_change in commit.changes_to(SERVICES):
             if service_change.before is not None and service_change.after is None:
-                claims = view.find(VOLUME_CLAIMS, "service", service_change.before.name.casefold())
+                claims = claims_by(view, "service", service_change.before.name.casefold())
                 self._nodes.update(claim.node_id for claim in claims)
         for change in commit.changes_to(CLUSTERS):
             if (
@@ -158,17 +159,17 @@ class VolumeClaimRecorder:
         displaced: list[VolumeClaim] = []
         tasks = (task for task_id in task_ids if (task := view.get(TASKS, task_id)) is not None)
         for task in sorted(tasks, key=lambda task: task.created_at):
-            new = [claim for claim in implied_claims(view, task) if _is_newer(view, claim)]
+            new = [claim for claim in implied_claims(view, task) if transitions.is_unrecorded(view, claim)]
             claims += (self._with_copy(view, claim) for claim in new)
             if new and task.volume_warning and (lacking := _lacking_data(view, task, new[0].service)):
                 left += map(self._with_volume_state, lacking)
                 displaced += map(self._with_volume_state, _displaced_claims(view, task, lacking))
                 moves.append((task.service_id, _move(task, lacking[0], new[0].node_name)))
         # The marks go first. Once the new claims are stored, the next leader could not tell that the task has moved.
-        await self._store.update_each(displaced, _supersede)
+        await self._store.update_each(displaced, transitions.supersede)
         if cluster_level(view) >= features.DATA_LEFT_BEHIND:
-            await self._store.update_each(left, _mark_left_behind)
-        await self._store.update_each(claims, _put_if_newer)
+            await self._store.update_each(left, transitions.leave_behind)
+        await self._store.update_each(claims, transitions.record)
         for service_id, move in moves:  # one transaction each, so that each is an event
             _log.warning("data_left_behind", service=service_id, **msgspec.structs.asdict(move))
             await self._store.update(partial(_report, service_id, move))
@@ -181,16 +182,15 @@ class VolumeClaimRecorder:
     async def _check_node(self, node_id: str) -> None:
         """Update a node's claims to match its volumes, and delete obsolete claims."""
         view = self._store.view()
-        claims = view.find(VOLUME_CLAIMS, "node_id", node_id)
-        await self._store.update_each(
-            [claim for claim in claims if self._with_volume_state(claim) != claim], self._refresh
-        )
+        claims = claims_by(view, "node_id", node_id)
+        outdated = [claim for claim in claims if self._with_volume_state(claim) != claim]
+        await self._store.update_each(outdated, partial(transitions.apply_reports, self._volumes))
         view = self._store.view()
-        claims = view.find(VOLUME_CLAIMS, "node_id", node_id)
+        claims = claims_by(view, "node_id", node_id)
         await self._store.update_each([one for one in claims if rejoined_host(view, one, self._volumes)], self._follow)
-        await self._store.update_each(_obsolete_claims(self._store.view(), node_id), _delete_if_unchanged)
+        await self._store.update_each(_obsolete_claims(self._store.view(), node_id), transitions.forget)
         view = self._store.view()
-        if any(depends_on_other_nodes(view, claim) for claim in view.find(VOLUME_CLAIMS, "node_id", node_id)):
+        if any(depends_on_other_nodes(view, claim) for claim in claims_by(view, "node_id", node_id)):
             self._dependent_nodes.add(node_id)
         else:
             self._dependent_nodes.discard(node_id)
@@ -198,7 +198,7 @@ class VolumeClaimRecorder:
     def _follow(self, tx: Transaction, claim: VolumeClaim) -> None:
         stored = tx.get(VOLUME_CLAIMS, claim.id)
         if stored is not None and (host := rejoined_host(tx, stored, self._volumes)) is not None:
-            hand_over(tx, claim.source, claim.node_id, host, stored.copy)
+            transitions.hand_over(tx, claim.source, claim.node_id, host, stored.copy)
 
     def _with_volume_state(self, claim: VolumeClaim) -> VolumeClaim:
         return with_reports(self._store.view(), claim, self._volumes)
@@ -213,25 +213,15 @@ class VolumeClaimRecorder:
             return reported
         return self._with_volume_state(msgspec.structs.replace(claim, copy=stored.copy))
 
-    def _refresh(self, tx: Transaction, claim: VolumeClaim) -> None:
-        stored = tx.get(VOLUME_CLAIMS, claim.id)
-        if stored is not None:
-            tx.update(VOLUME_CLAIMS, self._with_volume_state(stored))
-
 
 def _has_local_mounts(view: StoreView, task: Task) -> bool:
     version = view.get(SERVICE_VERSIONS, task.service_version_id) if task.slot and task.node_id else None
     return version is not None and bool(local_mounts(version.task))
 
 
-def _is_newer(view: StoreView, claim: VolumeClaim) -> bool:
-    stored = view.get(VOLUME_CLAIMS, claim.id)
-    return stored is None or stored.used_at < claim.used_at
-
-
 def _siblings(view: StoreView, claim: VolumeClaim) -> list[VolumeClaim]:
     """Return the claims, on all nodes, of the same service slot on the same volume or directory as `claim`."""
-    claims = view.find(VOLUME_CLAIMS, "slot", slot_key(claim.service, claim.slot))
+    claims = claims_by(view, "slot", slot_key(claim.service, claim.slot))
     return [other for other in claims if other.source == claim.source]
 
 
@@ -259,26 +249,10 @@ def _displaced_claims(view: StoreView, task: Task, lacking: Iterable[VolumeClaim
     return [] if group is None else [other for claim in lacking for other in group.displaced_with(claim)]
 
 
-def _supersede(tx: Transaction, claim: VolumeClaim) -> None:
-    stored = tx.get(VOLUME_CLAIMS, claim.id)
-    if stored is None:
-        tx.create(VOLUME_CLAIMS, msgspec.structs.replace(claim, is_superseded=True, version=0))
-    elif stored.used_at <= claim.used_at:
-        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(stored, is_superseded=True))
-
-
 def _move(task: Task, left: VolumeClaim, node_name: str) -> DataLeftBehind:
     return DataLeftBehind(
         task_id=task.id, slot=task.slot, source=left.source, old_node=left.node_name, new_node=node_name
     )
-
-
-def _mark_left_behind(tx: Transaction, claim: VolumeClaim) -> None:
-    stored = tx.get(VOLUME_CLAIMS, claim.id)
-    if stored is None:
-        tx.create(VOLUME_CLAIMS, msgspec.structs.replace(claim, version=0))
-    elif stored.used_at <= claim.used_at:
-        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(claim, version=stored.version))
 
 
 def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
@@ -287,7 +261,7 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
     A claim on a deleted volume is kept while its task is still stored, since it would be derived from that task again.
     One on a removed node is kept until a user has acknowledged that its data was left behind.
     """
-    claims = view.find(VOLUME_CLAIMS, "node_id", node_id)
+    claims = claims_by(view, "node_id", node_id)
     if view.get(NODES, node_id) is None:
         superseded = (c for c in claims if any(other.used_at > c.used_at for other in _siblings(view, c)))
         return [*(c for c in claims if is_orphaned(view, c)), *(c for c in superseded if not c.is_left_behind)]
@@ -302,19 +276,6 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
     ]
     orphans.sort(key=lambda claim: (not claim.is_directory, claim.used_at))
     return void + orphans[:-MAX_ORPHANS_PER_NODE]
-
-
-def _put_if_newer(tx: Transaction, claim: VolumeClaim) -> None:
-    stored = tx.get(VOLUME_CLAIMS, claim.id)
-    if stored is None:
-        tx.create(VOLUME_CLAIMS, claim)
-    elif stored.used_at < claim.used_at:
-        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(claim, version=stored.version))
-
-
-def _delete_if_unchanged(tx: Transaction, claim: VolumeClaim) -> None:
-    if tx.get(VOLUME_CLAIMS, claim.id) == claim:
-        tx.delete(VOLUME_CLAIMS, claim.id)
 
 
 def _report(service_id: str, move: DataLeftBehind, tx: Transaction) -> None:

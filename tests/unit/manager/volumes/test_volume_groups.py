@@ -11,9 +11,9 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.api.command_runs import run_spec
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.hooks.jobs import job_spec
-from swarmpy.manager.policy.data_moves import node_warnings, spec_warnings
-from swarmpy.manager.policy.volume_groups import group_of_service
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
+from swarmpy.manager.volumes.groups import group_of_service
 from swarmpy.model.release import UpdateHook
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceMode

@@ -1,0 +1,186 @@
+"""The lookup of a replica's data, which the scheduler, backups and transfers share so that they agree. Pure.
+
+Stored claims lag behind the tasks, and do not exist before all managers are upgraded. `locate` therefore merges them
+with the claims that the slot's tasks imply. `claims_by` returns only stored rows, including those on outdated copies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+from swarmpy.errors import SwarmError
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import hook_job_name, owner_name
+from swarmpy.model.mounts import is_per_task, local_mounts
+from swarmpy.model.node import Node
+from swarmpy.model.placeholders import expand, placeholder_values
+from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.spec import Mount
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id, slot_key
+from swarmpy.template import TemplateStepBudget
+
+_MAX_TEMPLATE_STEPS: Final = 1000
+"""Step limit for expanding a template in a mount's source, which happens several times per task."""
+
+Slot: TypeAlias = tuple[str, int]
+"""A service's case-folded name and a slot, as in a volume claim."""
+
+
+@dataclass(frozen=True, slots=True)
+class Location:
+    """Where a replica's data in one volume or directory is.
+
+    Attributes:
+        copies: the claims on the copies that it could return to, newest first. The first has the data's node, copy and
+            `state`. They may be inherited from another slot.
+        history: the slot's own claims, newest first, including those on copies that are gone.
+    """
+
+    copies: Sequence[VolumeClaim]
+    history: Sequence[VolumeClaim]
+
+    @property
+    def own(self) -> VolumeClaim | None:
+        """The slot's own claim on the newest copy; None if there is no copy, or the slot has yet to run on it."""
+        return next((own for own in self.history if own.has_data and own.node_id == self.copies[0].node_id), None)
+
+
+def locate(
+    view: StoreView, service: str, slot: int, volumes: Collection[str] = (), *, as_of: float = float("inf")
+) -> dict[str, Location]:
+    """Return where a replica's data is, by the volume or directory that it has written to or is about to mount.
+
+    A slot without a claim on a volume inherits those of removed services, so a renamed service finds its data. A
+    single replica also inherits those of its service's other slots, as it may have had another number. A service that
+    gets an earlier name back continues from its latest claims, and not from those that it left under that name.
+
+    Args:
+        service: the case-folded name. The service need not exist.
+        volumes: those that it is about to mount.
+        as_of: only tasks created before this wall-clock time count.
+    """
+    named = view.find(SERVICES, "name", service)
+    owners = (*named, *view.find(SERVICES, "name", hook_job_name(service)))  # a hook counts as a task of slot 1
+    tasks = (task for owner in owners for task in view.find(TASKS, "place", f"{owner.id}/{slot}"))
+    stored = claims_by(view, "slot", slot_key(service, slot))
+    histories: dict[str, list[VolumeClaim]] = {volume: [] for volume in volumes}
+    for claim in with_implied(view, stored, (task for task in tasks if task.created_at < as_of)):
+        histories.setdefault(claim.source, []).append(claim)
+    found = {}
+    for source, history in histories.items():
+        inherited: list[VolumeClaim] = []
+        is_sought = source in volumes or (bool(named) and not history[0].is_directory)
+        if is_sought and all(claim.used_at < owner.created_at for claim in history for owner in named):
+            others = (claim for key in (slot, ANY_SLOT) for claim in claims_by(view, "source", slot_key(source, key)))
+            inherited = [claim for claim in others if is_orphaned(view, claim)]
+            if history:
+                inherited = _of_successors(history, inherited)
+            elif not inherited and any(map(has_one_slot, named)):
+                inherited = [claim for claim in claims_by(view, "service", service) if claim.source == source]
+        found[source] = Location(newest_first({claim for claim in (*history, *inherited) if claim.has_data}), history)
+    return found
+
+
+def newest_claims(view: StoreView, slots: Iterable[Slot], sources: Collection[str]) -> list[VolumeClaim]:
+    """Return each slot's own claim on its newest data in each of the volumes or directories, newest first."""
+    claims = (found.own for slot in set(slots) for source, found in locate(view, *slot).items() if source in sources)
+    return newest_first(filter(None, claims))
+
+
+def claims_by(
+    view: StoreView, index: Literal["service", "slot", "volume", "source", "node_id"], key: str
+) -> Collection[VolumeClaim]:
+    """Return stored claims. The key of `slot` is the `slot_key` of a service, and that of `source` of a volume."""
+    return view.find(VOLUME_CLAIMS, index, key)
+
+
+def with_implied(view: StoreView, stored: Iterable[VolumeClaim], tasks: Iterable[Task]) -> list[VolumeClaim]:
+    """Return stored claims as they will be once the tasks are recorded, newest first."""
+    claims = {claim.id: claim for claim in stored}
+    for claim in (claim for task in tasks for claim in implied_claims(view, task)):
+        if claim.id not in claims or claims[claim.id].used_at < claim.used_at:
+            claims[claim.id] = claim
+    return newest_first(claims.values())
+
+
+def newest_first(claims: Iterable[VolumeClaim]) -> list[VolumeClaim]:
+    return sorted(claims, key=lambda claim: (claim.used_at, claim.id), reverse=True)
+
+
+def has_one_slot(service: Service) -> bool:
+    return max(service.desired_replicas, service.spec.mode.total_completions) <= 1
+
+
+def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
+    """Yield a volume claim for each local volume or directory that a task has written to by running on its node."""
+    has_run = task.state is TaskState.RUNNING or task.pid or task.exit_code is not None
+    version = view.get(SERVICE_VERSIONS, task.service_version_id) if has_run and task.slot else None
+    node = view.get(NODES, task.node_id)
+    if version is None or node is None:
+        return
+    service = owner_name(version.name).casefold()
+    for source in mounts_by_source(version, task, node):
+        yield VolumeClaim(
+            id=claim_id(service, task.slot, node.id, source),
+            service=service,
+            slot=task.slot,
+            source=source,
+            node_id=node.id,
+            node_name=node.name,
+            task_id=task.id,
+            used_at=task.created_at,
+        )
+
+
+def is_orphaned(view: StoreView, claim: VolumeClaim) -> bool:
+    """Return whether the claim's service was removed."""
+    return not view.count(SERVICES, "name", claim.service)
+
+
+def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
+    """Return the claims on data that a service's tasks have left behind, unless that was acknowledged; oldest first."""
+    claims = claims_by(view, "service", service_name.casefold())
+    return sorted((claim for claim in claims if claim.is_left_behind), key=lambda claim: (claim.left_at, claim.id))
+
+
+def _of_successors(claims: Sequence[VolumeClaim], others: Sequence[VolumeClaim]) -> list[VolumeClaim]:
+    """Return the claims of the other services that have taken over one of these copies, directly or from each other.
+
+    A service that only had a volume of the same name on another node is no successor.
+    """
+    names = {
+        one.service for one in others for old in claims if one.node_id == old.node_id and one.used_at >= old.used_at
+    }
+    direct = [one for one in others if one.service in names]
+    return direct and direct + _of_successors(direct, [one for one in others if one.service not in names])
+
+
+def mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
+    """Return the local mounts that a task would have on a node, by their source with placeholders filled in."""
+    mounts = (mount for mount in local_mounts(version.task) if not is_per_task(mount))
+    return {source: mount for mount in mounts if (source := expand_source(mount.source, version, task, node))}
+
+
+def expand_source(source: str, version: ServiceVersion, task: Task, node: Node) -> str:
+    """Return a mount's source with its placeholders filled in; empty if the template is invalid or too costly."""
+    if "{{" not in source:
+        return source
+    values = placeholder_values(
+        service_id=task.service_id,
+        service_name=version.name,
+        node_id=node.id,
+        hostname=node.description.hostname,
+        platform=node.description.platform,
+        task_id="",
+        task_name="",
+        place=task.place,
+    )
+    try:
+        return expand(source, values, version.labels, steps=TemplateStepBudget(_MAX_TEMPLATE_STEPS))
+    except SwarmError:
+        return ""

@@ -1,0 +1,159 @@
+"""Every change of a volume claim. Pure.
+
+The claim that a function takes may be one that a task only implies so far, in which case it is created.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+
+from msgspec.structs import replace
+
+from swarmpy.manager.store.limits import MAX_CHANGES
+from swarmpy.manager.store.tables import TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.volumes.location import Slot, claims_by
+from swarmpy.manager.volumes.reports import with_reports
+from swarmpy.manager.volumes.users import VolumeUser, claims_on, current_claims, volume_users
+from swarmpy.model import features
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service
+from swarmpy.model.states import TaskState
+from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id
+from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.volume_transfer import VolumeTransfer
+
+
+def is_unrecorded(view: StoreView, claim: VolumeClaim) -> bool:
+    stored = view.get(VOLUME_CLAIMS, claim.id)
+    return stored is None or stored.used_at < claim.used_at
+
+
+def record(tx: Transaction, claim: VolumeClaim) -> None:
+    """Store that a task has run, which clears the flags that were set for the slot's previous task."""
+    if is_unrecorded(tx, claim):
+        _put(tx, claim)
+
+
+def apply_reports(reports: Mapping[str, VolumeReport], tx: Transaction, claim: VolumeClaim) -> None:
+    if (stored := tx.get(VOLUME_CLAIMS, claim.id)) is not None:
+        _put(tx, with_reports(tx, stored, reports))
+
+
+def leave_behind(tx: Transaction, claim: VolumeClaim) -> None:
+    """Store a claim with its `left_at`, unless the slot has returned to that copy since."""
+    if (tx.get(VOLUME_CLAIMS, claim.id) or claim).used_at <= claim.used_at:
+        _put(tx, claim)
+
+
+def acknowledge(tx: Transaction, claim: VolumeClaim) -> None:
+    _put(tx, replace(claim, left_at=0.0))
+
+
+def release(tx: Transaction, claim: VolumeClaim) -> None:
+    _put(tx, replace(claim, is_released=True))
+
+
+def supersede(tx: Transaction, claim: VolumeClaim) -> None:
+    """Stop counting a copy, unless the slot has returned to it since."""
+    if (stored := tx.get(VOLUME_CLAIMS, claim.id) or claim).used_at <= claim.used_at:
+        _put(tx, replace(stored, is_superseded=True))
+
+
+def forget(tx: Transaction, claim: VolumeClaim) -> None:
+    """Delete a claim, unless it has changed."""
+    if tx.get(VOLUME_CLAIMS, claim.id) == claim:
+        tx.delete(VOLUME_CLAIMS, claim.id)
+
+
+def pin(tx: Transaction, claims: Collection[VolumeClaim]) -> None:
+    """Tie replicas to their present data, so that they return to it if a transfer fails."""
+    users = list(volume_users(tx, {claim.source for claim in claims}))
+    for claim in claims:
+        _put(tx, replace(claim, is_pinned=True, is_released=False, used_at=_after_assigned_tasks(claim, users)))
+
+
+def after_recovery(claim: VolumeClaim, *, has_backups: bool) -> VolumeClaim:
+    """Keep a replica off an outdated copy and, with backups, off an empty volume, since the nodes may all be gone."""
+    protected = replace(claim, is_pinned=claim.is_pinned or has_backups, is_unchecked=claim.copy is not None)
+    return protected if claim.has_data else claim
+
+
+def give_up_missing_data(tx: Transaction, service: Service) -> None:
+    """Do for a service's missing volumes what removing them would do, as far as that fits in the transaction."""
+    missing = [claim for claim in claims_by(tx, "service", service.name.casefold()) if claim.is_missing]
+    for claim in missing[: MAX_CHANGES // 2]:
+        supersede(tx, claim)
+
+
+def expect_data(tx: Transaction, transfer: VolumeTransfer) -> None:
+    """Record a removed volume as missing, if its restore precedes the deploy of its service.
+
+    The transfer holds the service's tasks only until it ends. If it fails, they must keep waiting, not start empty.
+    """
+    if not transfer.precedes_deploy or transfer.old_node_id or cluster_level(tx) < features.VOLUME_COPIES:
+        return
+    for volume in (backup.volume for backup in transfer.backups if backup.volume in transfer.volumes):
+        claim = _pinned(("", ANY_SLOT), volume, transfer.node_id, transfer.node_name)
+        _put(tx, replace(claim, copy=VolumeCopy(created_at=transfer.created_at), is_missing=True))
+
+
+def hand_over(tx: Transaction, volume: str, old_node_id: str, node: Node, copy: VolumeCopy | None = None) -> None:
+    """Send the replicas that had their data on the old node to `node`. Their tasks on the old node are given up."""
+    users = [user for user in volume_users(tx, (volume,)) if user.task.is_wanted and user.task.node_id]
+    repoint(tx, {volume: copy or VolumeCopy()}, old_node_id, node)
+    for task in (user.task for user in users if user.task.node_id == old_node_id and user.task.slot):
+        reason = f"its data is now on node {node.name}"
+        tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
+
+
+def repoint(
+    tx: Transaction,
+    volumes: Mapping[str, VolumeCopy],
+    old_node_id: str,
+    node: Node,
+    others: Collection[VolumeClaim] = (),
+) -> None:
+    """Make `node` the place of the data that the replicas had on the old node, in `others`, or nowhere any more.
+
+    Args:
+        volumes: the node's copy of each volume, by name. The claims have it from the start, in case it is lost at once.
+    """
+    can_store_copy = cluster_level(tx) >= features.VOLUME_COPIES
+    users, claims = list(volume_users(tx, volumes)), claims_on(tx, volumes)
+    elsewhere = {_key(one) for one in current_claims(tx, volumes) if one.node_id not in (old_node_id, node.id)}
+    elsewhere.difference_update(map(_key, others))
+    newest = {_key(claim): claim for claim in claims if _key(claim) not in elsewhere}
+    for claim in claims:
+        if _key(claim) in newest and claim.node_id != node.id:
+            _put(tx, replace(claim, is_superseded=True, is_pinned=False))
+    unclaimed = set(volumes).difference(claim.source for claim in claims)
+    for old in (*newest.values(), *(VolumeClaim("", "", ANY_SLOT, volume, "") for volume in sorted(unclaimed))):
+        copy, new = volumes[old.source], _pinned(old.owner, old.source, node.id, node.name)
+        known = replace(copy, is_empty=False) if can_store_copy and copy.is_known else None
+        _put(tx, replace(new, used_at=_after_assigned_tasks(old, users), copy=known))
+
+
+def _key(claim: VolumeClaim) -> tuple[str, int, str]:
+    return claim.service, claim.slot, claim.source
+
+
+def _after_assigned_tasks(claim: VolumeClaim, users: Collection[VolumeUser]) -> float:
+    """Return a `used_at` just after the creation of the slot's newest task that has a node.
+
+    A late report from an old task then cannot supersede the new claim, but a report from the slot's next task can.
+    The current time would be too late, because that next task may already exist and be waiting for a node.
+    """
+    assigned = (u.task.created_at for u in users if u.task.node_id and u.slot == claim.owner)
+    return math.nextafter(max((claim.used_at, *assigned)), math.inf)
+
+
+def _pinned(owner: Slot, source: str, node_id: str, node_name: str) -> VolumeClaim:
+    return VolumeClaim(claim_id(*owner, node_id, source), *owner, source, node_id, node_name, is_pinned=True)
+
+
+def _put(tx: Transaction, claim: VolumeClaim) -> None:
+    stored = tx.get(VOLUME_CLAIMS, claim.id)
+    (tx.update if stored else tx.create)(VOLUME_CLAIMS, replace(claim, version=stored.version if stored else 0))
