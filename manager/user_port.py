@@ -108,7 +108,11 @@ class GatewaySupervisor:
         with await listen(address, "users") as listener:
             command = (*ISOLATED_PYTHON, "-m", "swarmpy.gateway", str(self._state_dir), str(listener.fileno()))
             gateway = await spawn(
-                *command, grace_s=STOP_TIMEOUT_S, stdin=asyncio.subprocess.PIPE, pass_fds=(listener.fileno(),)
+                *command,
+                grace_s=STOP_TIMEOUT_S,
+                is_node_process=True,
+                stdin=asyncio.subprocess.PIPE,
+                pass_fds=(listener.fileno(),),
             )
         async with gateway as process:
             assert process.stdin is not None

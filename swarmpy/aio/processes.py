@@ -13,6 +13,7 @@ from subprocess import CompletedProcess
 from typing import Any
 
 from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.linux import oom_score
 
 
 async def run_process(
@@ -35,6 +36,7 @@ async def spawn(
     stop_signal: signal.Signals | None = None,
     grace_s: float = 0.0,
     reap_timeout_s: float | None = None,
+    is_node_process: bool = False,
     **options: Any,
 ) -> contextlib.AbstractAsyncContextManager[Process]:
     """Start a program, or raise OSError. Enter the result at once: `async with await spawn(...) as process`.
@@ -44,9 +46,12 @@ async def spawn(
 
     Args:
         reap_timeout_s: how long to wait for a killed process, which may be blocked on a hung disk.
+        is_node_process: it keeps this process's protection from the OOM killer. A build or a backup must not.
         options: passed to `asyncio.create_subprocess_exec`.
     """
     process = await asyncio.create_subprocess_exec(*command, **options)
+    if not is_node_process:
+        oom_score.drop_protection(process.pid)
 
     async def stop() -> None:
         with contextlib.suppress(ProcessLookupError):

@@ -10,7 +10,7 @@ import os
 import signal
 
 from swarmpy.daemon.state import write_in_place
-from swarmpy.linux import proc, syscalls
+from swarmpy.linux import oom_score, proc, syscalls
 from swarmpy.linux.epoll_loop import READ
 from swarmpy.linux.json_lines import log_line
 from swarmpy.linux.spawn import ForkedChild, ProgramSpec
@@ -189,8 +189,10 @@ class ChildProcess:
         self._error = ""
         with contextlib.suppress(OSError):
             os.unlink(self._run_path(f"{self.name}.error"))
+        program = ProgramSpec(self._argv, self._environment, stderr=self._stderr)
+        program.oom_score_adj = oom_score.read(os.getpid()) or None
         try:
-            forked = self._spawner.fork(ProgramSpec(self._argv, self._environment, stderr=self._stderr))
+            forked = self._spawner.fork(program)
             try:
                 record = {"pid": forked.pid, "start_time": forked.start_time, "argv": self._argv}
                 write_in_place(self._run_path(f"{self.name}.pid"), json.dumps(record).encode())

@@ -39,7 +39,7 @@ from swarmpy.daemon.sockets import BoundSocketRegistry
 from swarmpy.daemon.state import VERSION, StartupError, StateDirectory, open_state
 from swarmpy.daemon.stderr_forwarder import StderrForwarder, open_forwarder
 from swarmpy.daemon.task_shutdown import TASKHOST_SOCKET, TaskShutdown
-from swarmpy.linux import proc, syscalls
+from swarmpy.linux import oom_score, proc, syscalls
 from swarmpy.linux.epoll_loop import Loop
 from swarmpy.linux.json_lines import Connection, LineServer, is_listening, log_line
 from swarmpy.linux.json_request import Request, RequestError
@@ -68,6 +68,8 @@ def supervise(settings: Settings) -> int:
         StartupError: the node cannot start; the message says why.
     """
     table = child_commands(settings.processes)
+    if not oom_score.protect(os.getpid()) and os.geteuid() == 0:
+        log_line("swarmpyd: not protected from the OOM killer: that needs the capability SYS_RESOURCE", "info")
     spawner = Spawner()
     state = open_state(settings.state_dir)
     loop = Loop()
@@ -95,6 +97,7 @@ def supervise(settings: Settings) -> int:
     if handover:
         handover.hold()
     if supervisor.successor:
+        oom_score.drop_protection(os.getpid())  # release 0.5.0 would pass it on to tasks
         try:
             os.execv(supervisor.successor, [supervisor.successor, *json.loads(settings.arguments)])
         except OSError as error:
@@ -225,6 +228,9 @@ class Supervisor:
         self._wireguard.adopt(any_command=True)
         self._sync_wireguard()
         self._api.watch()
+        for child in (*self._children.values(), self._haproxy, self._wireguard):
+            if child.alive and child.name != TASKHOST:  # one of release 0.5.0 would pass the protection on to tasks
+                oom_score.protect(child.pid)
 
     def _sync_haproxy(self) -> None:
         """Start, restart or stop HAProxy to match its configuration file."""

@@ -15,7 +15,7 @@ import resource
 import signal
 import socket
 
-from swarmpy.linux import syscalls
+from swarmpy.linux import oom_score, syscalls
 from swarmpy.linux.proc import read_stat
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
@@ -31,7 +31,7 @@ _RESETTABLE = sorted(_ALL_SIGNALS - {signal.SIGKILL, signal.SIGSTOP})
 class ProgramSpec:
     """The specification of a program to run. Its environment is exactly `env`.
 
-    A setting of None is inherited from the parent.
+    A setting of None is inherited from the parent, except for a negative `oom_score_adj`.
 
     Attributes:
         stdin: a descriptor, by default of /dev/null. A terminal becomes the program's controlling terminal.
@@ -248,7 +248,9 @@ def _apply_settings(program: ProgramSpec, step: list[str], null: int, nofile: tu
     for path in program.cgroup_procs:
         step[:] = "cgroup", path
         _write(path, b"0")
-    if program.oom_score_adj is not None:
+    if program.oom_score_adj is None:
+        oom_score.drop_protection(os.getpid())
+    else:
         step[:] = "oom", str(program.oom_score_adj)
         _write("/proc/self/oom_score_adj", b"%d" % program.oom_score_adj)
     step[:] = "rlimit", NOFILE
