@@ -215,7 +215,7 @@ class Manager:
 
     def _create_alert_loops(self) -> tuple[AlertLoop, AlertDelivery]:
         store, clock, failures = self._store, self._clock, self._loop_failures
-        sources = (self._stats.disk_ratios, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
+        sources = (self._stats.reports, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
         return (
             AlertLoop(
                 store, clock, self._random_bytes, *sources, failures, self._stats.peer_faults, self._stats.clock_offsets

@@ -41,6 +41,7 @@ class Reason(enum.StrEnum):
     INVALID_COMMAND = "invalid_command"
     HELD_BY_OTHER_TASK = "held_by_other_task"
     OUT_OF_MEMORY = "out_of_memory"
+    OUT_OF_PROCESSES = "out_of_processes"
     UNHEALTHY = "unhealthy"
     LISTENS_ELSEWHERE = "listens_elsewhere"
     SMOKE_TEST_FAILED = "smoke_test_failed"

@@ -75,15 +75,21 @@ def remove_contents(directory: Path, on_error: OnError = raise_error) -> None:
 
 def disk_usage_bytes(directory: Path) -> int:
     """Return the space that the files in a tree take, as far as they can be read."""
-    total = 0
+    return measure_tree(directory)[0]
+
+
+def measure_tree(directory: Path) -> tuple[int, int]:
+    """Return the bytes that the files in a tree take, and the number of its entries, as far as they can be read."""
+    total = entries = 0
 
     def add(_parent: int, entry: os.DirEntry[str]) -> None:
-        nonlocal total
+        nonlocal total, entries
+        entries += 1
         if not entry.is_dir(follow_symlinks=False):
             total += entry.stat(follow_symlinks=False).st_blocks * 512
 
     walk(directory.resolve(), add, ignore_error)
-    return total
+    return total, entries
 
 
 def walk(directory: Path, visit: Visit, on_error: OnError) -> None:

@@ -75,9 +75,12 @@ class Assignment(Model, frozen=True):
     @property
     def name(self) -> str:
         """The task's full name, `<service>.<place>.<task id>`, or the container name for a local task."""
-        if self.local:
-            return self.version.name
-        return f"{self.version.name}.{self.task_slot}.{self.id}"
+        return self.short_name if self.local else f"{self.short_name}.{self.id}"
+
+    @property
+    def short_name(self) -> str:
+        """The task's name without its ID."""
+        return self.version.name if self.local else f"{self.version.name}.{self.task_slot}"
 
     @property
     def must_stop(self) -> bool:

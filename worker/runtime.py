@@ -65,6 +65,7 @@ from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 from swarmpy.worker.network.mesh.controller import MeshController
+from swarmpy.worker.reserve.guard import keep_reserve
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles, manager_fetcher
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
 from swarmpy.worker.session.endpoints import KernelEndpointState
@@ -119,8 +120,8 @@ class TaskRuntime:
         self.events = EventBus(clock)
         self.hostname = hostname.NodeHostname(node_env)
         self.rebooter = MachineRebooter(node_env)
-        self._processes = ForkServerClient()
-        self.logs = LogStore(node_env.state_dir / "tasks", clock, None, LogDrivers(clock, rng), self._processes)
+        self.processes = ForkServerClient()
+        self.logs = LogStore(node_env.state_dir / "tasks", clock, None, LogDrivers(clock, rng), self.processes)
         self.cgroups = _make_cgroups(node_env, clock)
         self._containerd = read_containerd_instance(node_env.state_dir)
         self._node_file = read_node_file(node_env.state_dir)
@@ -208,6 +209,7 @@ class TaskRuntime:
                 group.create_task(
                     watch_oom_kills(self._clock, lambda: self.runner.report_oom_kills(self.cgroups.oom_kills))
                 )
+                group.create_task(keep_reserve(self._node_file.reserve_bytes, self.runner, self.cgroups, self._clock))
                 group.create_task(self.logs.run())
                 group.create_task(self.logs.archive.run())
                 if self.networks is not None:
@@ -228,7 +230,7 @@ class TaskRuntime:
             if self.containers is not None:
                 await self.containers.close()
             self.logs.close()
-            self._processes.close()
+            self.processes.close()
             self.ports.close()
             self.cgroups.close()
 
@@ -296,7 +298,7 @@ class TaskRuntime:
                 cgroups=self.cgroups,
                 node=self.facts,
                 tasks=self.tasks,
-                processes=self._processes,
+                processes=self.processes,
                 clock=self._clock,
                 rng=self._rng,
                 file=self._node_file,

@@ -141,13 +141,6 @@ def for_missing_stats(node: Node) -> IssueAdvice:
     )
 
 
-def for_full_disk(node: Node) -> IssueAdvice:
-    return IssueAdvice(
-        "a file system with the node's state, images or volumes is nearly full; tasks cannot start once it is full",
-        f"on {node.name}, run `swarmpy system df` and `swarmpy system prune`, or enlarge the disk",
-    )
-
-
 def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> IssueAdvice:
     """Explain why a slot has no stable task. `down` has the nodes that are down, by id."""
     task, name = slot.task, service.name
@@ -225,11 +218,10 @@ def for_repeated_crashes(service: Service, times: Sequence[float], last: Task | 
 
 
 def for_repeated_oom_kills(service: Service, times: Sequence[float]) -> IssueAdvice:
-    cause = f"the kernel killed a process of its tasks for lack of memory {_how_often(times)}"
-    if limit_bytes := service.spec.task.limits.memory_bytes:
-        return IssueAdvice(f"{cause}; the limit is {human_bytes(limit_bytes)}", _raise_memory_limit(service))
-    fix = f"reserve what it needs with `swarmpy service update --reserve-memory SIZE {service.name}`, or add memory"
-    return IssueAdvice(f"{cause}; it has no limit, so its node ran out", fix)
+    cause = f"processes of its tasks were killed for lack of memory {_how_often(times)}"
+    limit_bytes = service.spec.task.limits.memory_bytes
+    detail = f"the limit is {human_bytes(limit_bytes)}" if limit_bytes else "it has no limit, so its node ran out"
+    return IssueAdvice(f"{cause}; {detail}", _memory_fix(service))
 
 
 def for_task_without_data(
@@ -351,7 +343,9 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
     name = service.name
     outcome = "exited with code 0" if task.state is TaskState.COMPLETE else f"failed: {task.error or task.message}"
     if task.status_reason == Reason.OUT_OF_MEMORY:
-        fix = _raise_memory_limit(service)
+        fix = _memory_fix(service)
+    elif task.status_reason == Reason.OUT_OF_PROCESSES:
+        fix = f"correct the program, or limit it with `swarmpy service update --limit-pids NUMBER {name}`"
     elif task.status_reason == Reason.UNHEALTHY:
         fix = f"read `swarmpy service logs {name}`; if the program starts slowly, raise --health-start-period"
     elif task.status_reason in COMMAND_REASONS:
@@ -365,7 +359,10 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
     return IssueAdvice(f"task {_task_name(service, task)} {_quote(outcome)}", fix)
 
 
-def _raise_memory_limit(service: Service) -> str:
+def _memory_fix(service: Service) -> str:
+    if not service.spec.task.limits.memory_bytes:
+        reserve = f"`swarmpy service update --reserve-memory SIZE {service.name}`"
+        return f"reserve what it needs with {reserve}, contain a leak with --limit-memory, or add memory"
     return f"raise the limit with `swarmpy service update --limit-memory SIZE {service.name}`, or reduce its memory use"
 
 

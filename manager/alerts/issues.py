@@ -1,4 +1,4 @@
-"""Detection of the cluster's current issues from the stored rows and the nodes' disk usage. Pure."""
+"""Detection of the cluster's current issues from the stored rows and the nodes' reports. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.alerts import advice
+from swarmpy.manager.alerts import advice, shortages
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
 from swarmpy.manager.alerts.dns_zones import zone_issues
@@ -43,14 +43,12 @@ from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState
+from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeStep
 
 REBOOT_STUCK_S: Final = 600.0
 """How long one step of a reboot may wait. Until then, a node that is rebooting is not reported as down."""
-DISK_WARNING: Final = 0.85
-DISK_CRITICAL: Final = 0.95
-DISK_RECOVERED: Final = 0.80
 JOIN_GRACE_S: Final = 30.0
 """How long a new node may take to connect before it counts as down."""
 STATS_GRACE_S: Final = 90.0
@@ -96,7 +94,7 @@ _Checks = Iterator[_IssueDetails | Condition]
 
 def find_issues(
     view: StoreView,
-    disk_usage: Mapping[str, float],
+    reports: Mapping[str, StatsReport],
     now: float,
     route_problems: Mapping[str, Sequence[str]] | None = None,
     silent_nodes: Mapping[str, float] | None = None,
@@ -107,7 +105,7 @@ def find_issues(
     """Return the cluster's issues, in one pass over its nodes, services and tasks.
 
     Args:
-        disk_usage: the used fraction of each node's disk, by node id. Nodes that have not reported are absent.
+        reports: each node's latest stats, by node id. Nodes that have not reported are absent.
         now: the Unix time.
         route_problems: the problems of each node that has reported on its routes, by node id.
         silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
@@ -119,7 +117,7 @@ def find_issues(
     findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
     down = {node.id: node for node in view.all(NODES) if node.state is NodeState.DOWN}
     for node in view.all(NODES):
-        _record(findings, "node", node, _check_node(view, node, disk_usage.get(node.id), now))
+        _record(findings, "node", node, _check_node(view, node, reports.get(node.id), now))
         if silent_nodes and node.id in silent_nodes and node.id not in down:
             _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
     broken_pairs, undecided_pairs = pair_issues(view, peer_faults or {}, now)
@@ -218,17 +216,17 @@ def _record_paused_upgrade(findings: DetectedIssues, view: StoreView, upgrade: U
         _record(findings, "node", node, iter([details]))
 
 
-def _check_node(view: StoreView, node: Node, disk_usage: float | None, now: float) -> _Checks:
+def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: float) -> _Checks:
     if (reboot := node.reboot) is not None and not reboot.is_canceled:
         is_overdue = now - reboot.since >= REBOOT_STUCK_S
         if reboot.step is RebootStep.FAILED or (reboot.message and is_overdue):
             summary, found = "holds up the reboots", advice.for_stuck_reboot(view, node, reboot)
             yield _IssueDetails(Condition.REBOOT_STUCK, Severity.WARNING, summary, found, reboot.since)
         elif node.is_away_for_reboot and not is_overdue:
-            yield from (Condition.NODE_DOWN, Condition.MANAGER_UNREACHABLE, Condition.DISK_USAGE)
+            yield from (Condition.NODE_DOWN, Condition.MANAGER_UNREACHABLE, *shortages.CONDITIONS)
             return
     if node.state is NodeState.DOWN:
-        yield from (Condition.MANAGER_UNREACHABLE, Condition.DISK_USAGE)
+        yield from (Condition.MANAGER_UNREACHABLE, *shortages.CONDITIONS)
         if node.boot_id or not 0 <= now - node.created_at < JOIN_GRACE_S:
             is_spare = node.spec.availability is Availability.DRAIN and node.manager is None
             severity = Severity.WARNING if is_spare else Severity.CRITICAL
@@ -255,12 +253,8 @@ def _check_node(view: StoreView, node: Node, disk_usage: float | None, now: floa
     if node.unserved_ports:
         summary = "cannot serve a published port"
         yield _IssueDetails(Condition.PORT_UNSERVED, Severity.WARNING, summary, advice.for_unserved_ports(node))
-    if disk_usage is None or DISK_RECOVERED < disk_usage <= DISK_WARNING:
-        yield Condition.DISK_USAGE
-    elif disk_usage > DISK_WARNING:
-        severity = Severity.CRITICAL if disk_usage > DISK_CRITICAL else Severity.WARNING
-        summary = f"has used {disk_usage:.0%} of its disk"
-        yield _IssueDetails(Condition.DISK_USAGE, severity, summary, advice.for_full_disk(node))
+    for shortage in shortages.CONDITIONS if report is None else shortages.find_shortages(view, node, report):
+        yield shortage if isinstance(shortage, Condition) else _IssueDetails(*shortage)
 
 
 def _check_silent_node(node: Node, silent_s: float, now: float) -> _Checks:

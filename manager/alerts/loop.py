@@ -23,6 +23,7 @@ from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
 from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver, ReceiverKind
 from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.stats_report import StatsReport
 
 CHECK_INTERVAL_S: Final = 2.0
 
@@ -33,7 +34,7 @@ class AlertLoop:
     """The control loop that starts and ends alerts. It is idle without receivers and mutes, and can be run again.
 
     Args:
-        disk_usage, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets: see `find_issues`.
+        reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets: see `find_issues`.
     """
 
     def __init__(
@@ -41,7 +42,7 @@ class AlertLoop:
         store: Store,
         clock: Clock,
         random_bytes: RandomBytes,
-        disk_usage: Callable[[], Mapping[str, float]],
+        reports: Callable[[], Mapping[str, StatsReport]],
         route_problems: Callable[[], Mapping[str, Sequence[str]]],
         silent_nodes: Callable[[], Mapping[str, float]],
         loop_failures: LoopFailures,
@@ -49,7 +50,7 @@ class AlertLoop:
         clock_offsets: Callable[[], Mapping[str, float]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
-        self._disk_usage, self._route_problems, self._silent_nodes = disk_usage, route_problems, silent_nodes
+        self._reports, self._route_problems, self._silent_nodes = reports, route_problems, silent_nodes
         self._loop_failures, self._peer_faults, self._clock_offsets = loop_failures, peer_faults, clock_offsets
 
     def list_issues(self) -> list[ClusterIssue]:
@@ -80,7 +81,7 @@ class AlertLoop:
     def _find_issues(self) -> DetectedIssues:
         view, now = self._store.view(), self._clock.now()
         sources = (self._route_problems(), self._silent_nodes(), self._loop_failures, self._peer_faults())
-        return self._with_mutes(find_issues(view, self._disk_usage(), now, *sources, self._clock_offsets()))
+        return self._with_mutes(find_issues(view, self._reports(), now, *sources, self._clock_offsets()))
 
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
         return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))

@@ -13,6 +13,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.NODE_DOWN: 0.0,
     Condition.MANAGER_UNREACHABLE: 30.0,
     Condition.DISK_USAGE: 0.0,
+    Condition.MEMORY_USAGE: 120.0,
     Condition.CLOCK_WRONG: 120.0,
     Condition.STATS_MISSING: 300.0 - STATS_GRACE_S,
     Condition.REPLICAS_MISSING: 120.0,

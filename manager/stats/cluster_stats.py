@@ -98,9 +98,9 @@ class ClusterStats:
         """Return the nodes that may serve clients and are not down, but whose report is overdue."""
         return self._table.silent_nodes(self._store.view(), self._clock.monotonic())
 
-    def disk_ratios(self) -> dict[str, float]:
-        """Return the used fraction of each node's disk, by node id, leaving out those for which it is unknown."""
-        return self._table.disk_ratios(self._store.view(), self._clock.monotonic())
+    def reports(self) -> dict[str, StatsReport]:
+        """Return the nodes' current reports, by node id."""
+        return {node_id: sample.report for node_id, sample in self.samples().items()}
 
     def peer_faults(self) -> dict[str, FaultReport]:
         """Return the broken paths that each node has reported, by node id, leaving out those that do not know."""

@@ -154,11 +154,6 @@ class NodeStatsTable:
         reports = (one.report for one in self._samples.values())
         return [len(one.tasks) + len(one.traffic or ()) + len(one.routes.rows if one.routes else ()) for one in reports]
 
-    def disk_ratios(self, view: StoreView, now_s: float) -> dict[str, float]:
-        """Return the used fraction of the disk for each node with a recent sample."""
-        disks = {key: one.report.disk for key, one in self._samples.items() if self._current(view, key, now_s)}
-        return {key: disk.used_bytes / disk.total_bytes for key, disk in disks.items() if disk and disk.total_bytes}
-
     def _current(self, view: StoreView, node_id: str, now_s: float) -> NodeStatsSample | None:
         sample, node = self._samples.get(node_id), view.get(NODES, node_id)
         if sample is None or node is None or node.state is NodeState.DOWN:

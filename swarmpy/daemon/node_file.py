@@ -36,6 +36,9 @@
     [resources]                                  # what services may reserve here with --generic-resource
     gpu = 2                                      # or by name: ["GPU-1a", "GPU-2b"]
 
+    [memory]
+    reserve = "256m"                             # a task that grows into it is evicted; "0" turns evictions off
+
     [metrics]
     address = "10.0.0.5"                         # where /metrics is served; default: loopback
 
@@ -62,6 +65,7 @@ Command-line options take precedence. `[registry]` is parsed by the code that us
 
 from __future__ import annotations
 
+import os
 import posixpath
 import re
 import tomllib
@@ -75,6 +79,7 @@ from swarmpy.addresses import is_data_path_port, is_reachable_address
 from swarmpy.daemon import publish_drivers
 from swarmpy.daemon.containerd import DRIVERS
 from swarmpy.errors import SwarmError, invalid
+from swarmpy.units import human_bytes, parse_memory_bytes
 
 MAX_CHARACTERS: Final = 256 * 1024
 MAX_DEPTH: Final = 32
@@ -102,6 +107,7 @@ _SECTIONS: Final = (
     "upgrade",
     "reboot",
     "metrics",
+    "memory",
 )
 _NETWORK_KEYS: Final = (
     "publish-driver",
@@ -112,6 +118,7 @@ _NETWORK_KEYS: Final = (
     "mesh-endpoint",
 )
 _MAX_BALANCER_PROCESSES: Final = 64
+_MIN_RESERVE_BYTES: Final = 32 << 20
 _REBOOT_REQUIRED_FILE: Final = "/run/reboot-required"
 
 
@@ -167,6 +174,7 @@ class NodeConfigFile:
     reboot_required_file: str = _REBOOT_REQUIRED_FILE
     mesh_endpoint: str = ""
     metrics_address: str = ""
+    reserve_bytes: int | None = None
 
 
 def read_node_file(state_dir: Path) -> NodeConfigFile:
@@ -287,7 +295,23 @@ def parse_node_file(text: str) -> NodeConfigFile:
         managed_reboots=_parse_managed("reboot", found.get("reboot", {}), "required-file"),
         reboot_required_file=_parse_required_file(found.get("reboot", {})),
         metrics_address=_parse_metrics_address(found.get("metrics", {})),
+        reserve_bytes=_parse_reserve(found.get("memory", {})),
     )
+
+
+def _parse_reserve(memory: Mapping[str, object]) -> int | None:
+    _reject_unknown_keys("memory", memory, ("reserve",))
+    if "reserve" not in memory:
+        return None
+    try:
+        reserve_bytes = parse_memory_bytes(str(memory["reserve"]))
+    except SwarmError as error:
+        raise invalid(f"[memory] reserve: {error.message}") from error
+    total_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    if reserve_bytes and not _MIN_RESERVE_BYTES <= reserve_bytes < total_bytes:
+        allowed = f"at least {human_bytes(_MIN_RESERVE_BYTES)} and less than this machine's {human_bytes(total_bytes)}"
+        raise invalid(f'[memory] reserve is {human_bytes(reserve_bytes)}: make it {allowed}, such as "256m", or "0"')
+    return reserve_bytes
 
 
 def _parse_metrics_address(metrics: Mapping[str, object]) -> str:

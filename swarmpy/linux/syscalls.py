@@ -13,6 +13,7 @@ import signal
 _SYS_PIDFD_SEND_SIGNAL = 424
 _SYS_PIDFD_OPEN = 434
 _MFD_CLOEXEC = 1
+_MCL_CURRENT, _MCL_ONFAULT = 1, 4
 
 
 def pidfd_open(pid: int) -> int:
@@ -35,6 +36,11 @@ def memfd_create(name: str) -> int:
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name)
     return _call_libc("memfd_create", os.fsencode(name), _MFD_CLOEXEC)
+
+
+def lock_memory() -> None:
+    """Keep the pages of this process's present mappings in memory once they are used. Raises OSError."""
+    _call_libc("mlockall", _MCL_CURRENT | _MCL_ONFAULT)
 
 
 def _call_libc(function: str, *arguments: int | bytes) -> int:

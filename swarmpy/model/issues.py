@@ -24,6 +24,7 @@ class Condition(enum.StrEnum):
     NODE_DOWN = "node_down"
     MANAGER_UNREACHABLE = "manager_unreachable"
     DISK_USAGE = "disk_usage"
+    MEMORY_USAGE = "memory_usage"
     CLOCK_WRONG = "clock_wrong"
     STATS_MISSING = "stats_missing"
     PORT_UNSERVED = "port_unserved"

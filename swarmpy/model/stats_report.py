@@ -16,7 +16,14 @@ MAX_PERIOD_S: Final = 60.0
 MAX_ROWS: Final = 10_000
 """The maximum number of tasks in a report, and also of traffic rows."""
 MAX_REPORT_BYTES: Final = 4 * 1024 * 1024
+MAX_CONSUMERS: Final = 3
+"""How many of the largest tasks an issue names."""
+MAX_NAME_LENGTH: Final = 256
+DISK_RECOVERED: Final = 0.80
+"""The `fullness` up to which a disk needs no attention."""
+RECENT_EVICTION_S: Final = 600.0
 
+Name = Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
 Amount = Annotated[float, msgspec.Meta(ge=0, le=1e18)]
 Count = Annotated[int, msgspec.Meta(ge=0, le=10**12)]
 Size = Annotated[int, msgspec.Meta(ge=0, le=10**18)]
@@ -33,12 +40,35 @@ class ResourceSample(Model, frozen=True, array_like=True):
     written_bytes_per_s: Amount | None = None
 
 
+class DiskConsumer(Model, frozen=True, array_like=True):
+    """The disk usage of a task or a volume."""
+
+    name: Name
+    size_bytes: Size
+    inodes: Size
+
+
 class DiskSample(Model, frozen=True):
-    """The space on the file system of `path`. `total_bytes` excludes the blocks that are reserved for root."""
+    """The space on the file system of `path`. `total_bytes` excludes the blocks that are reserved for root.
+
+    `inode_ratio` is the highest used fraction of inodes among the node's file systems. Above `DISK_RECOVERED`,
+    `consumers` has those with the most bytes, and those with the most inodes.
+    """
 
     path: Annotated[str, msgspec.Meta(max_length=4096)]
     used_bytes: Size
     total_bytes: Size
+    inode_ratio: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+    consumers: Annotated[tuple[DiskConsumer, ...], msgspec.Meta(max_length=2 * MAX_CONSUMERS)] = ()
+
+    @property
+    def byte_ratio(self) -> float:
+        return self.used_bytes / self.total_bytes if self.total_bytes else 0.0
+
+    @property
+    def fullness(self) -> float:
+        """The used fraction of the space or of the inodes, whichever is higher."""
+        return max(self.byte_ratio, self.inode_ratio)
 
 
 class Traffic(Model, frozen=True, array_like=True):
@@ -82,6 +112,7 @@ class StatsReport(Model, frozen=True):
         routes: the responses by route; None if the node serves no routes, or they are unknown.
         peer_faults: the broken paths to other nodes; None if they are unknown.
         sent_at: the node's Unix time; None if it is unknown.
+        evicted_task: the last task that was evicted for lack of memory within `RECENT_EVICTION_S`, or empty.
     """
 
     period_s: Annotated[float, msgspec.Meta(ge=MIN_PERIOD_S, le=MAX_PERIOD_S)] = MIN_PERIOD_S
@@ -95,6 +126,7 @@ class StatsReport(Model, frozen=True):
     routes: RouteSample | None = None
     peer_faults: Annotated[tuple[PeerFault, ...], msgspec.Meta(max_length=MAX_PEER_FAULTS)] | None = None
     sent_at: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
+    evicted_task: Name = ""
 
 
 def round_period_s(period_s: float) -> float:

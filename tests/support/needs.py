@@ -184,6 +184,9 @@ NEEDS: Final = {
     "loop": _kernel("loop devices", Path("/dev/loop-control").exists, "root"),
     "netns": _kernel("network namespaces", can_make_namespaces, "root", "ip"),
     "nftables": _kernel("nf_tables", lambda: _succeeds("unshare", "--net", "nft", "list", "ruleset"), "netns", "nft"),
+    "oom-protection": _kernel(
+        "CAP_SYS_RESOURCE for root", lambda: _succeeds("sh", "-c", "echo -500 >/proc/self/oom_score_adj"), "root"
+    ),
     "tun": _kernel("TUN devices", Path("/dev/net/tun").exists, "root"),
     "wireguard": _kernel("WireGuard", _has_wireguard_module, "netns", "wg"),
     # Groups

@@ -72,6 +72,11 @@ class CgroupManager:
         """This node's own directory in each hierarchy."""
         return tuple(mount / _ROOT_CGROUP / self._node_key for mount in self._mounts)
 
+    def parent(self, controller: str) -> Path | None:
+        """Return the parent of the tasks' cgroups for a controller; None if this node cannot use the controller."""
+        is_usable = any(CONTROLLER_BY_CAPABILITY[capability] == controller for capability in self.capabilities)
+        return self._node_cgroup(self._hierarchies[controller]) if is_usable else None
+
     def path(self, task_id: str) -> str:
         """Return a container's cgroup path, relative to the hierarchy's mount point."""
         return f"/{_ROOT_CGROUP}/{self._node_key}/{_cgroup_names(task_id)[0]}"
@@ -106,7 +111,7 @@ class CgroupManager:
                 (group / "cgroup.subtree_control").write_text(f"+{controller}")
 
     def create(self, task_id: str, limits: Resources) -> None:
-        """Create the task's cgroups and set its limits. A task without limits gets no cgroup.
+        """Create the task's cgroups and set its limits. Its memory and processes are counted even without limits.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if this node cannot enforce one of the limits.
@@ -116,7 +121,7 @@ class CgroupManager:
                 raise precondition(f"this node cannot enforce {capability.value}: {self.missing[capability]}")
         wanted = limit_settings(limits, self._hierarchies)
         try:
-            for controller in required_controllers(wanted):
+            for controller in (*required_controllers(wanted), *filter(self.parent, ("memory", "pids"))):
                 self._task_cgroup(controller, task_id).mkdir(exist_ok=True)
             for setting in wanted:
                 path = self._task_cgroup(setting.controller, task_id) / setting.file
@@ -125,14 +130,15 @@ class CgroupManager:
         except OSError as error:
             raise precondition(f"cannot set the limits of task {task_id}: {error}") from error
 
-    def procs_files(self, task_id: str, limits: Resources) -> tuple[str, ...]:
+    def procs_files(self, task_id: str) -> tuple[str, ...]:
         """Return the `cgroup.procs` files that the task's PID must be written to before it runs."""
-        controllers = (
-            required_controllers(limit_settings(limits, self._hierarchies)) if required_capabilities(limits) else ()
-        )
-        return tuple(
-            dict.fromkeys(str(self._task_cgroup(controller, task_id) / "cgroup.procs") for controller in controllers)
-        )
+        groups = dict.fromkeys(self._task_cgroup(name, task_id) for name in filter(self.parent, self._hierarchies))
+        return tuple(str(group / "cgroup.procs") for group in groups if group.exists())
+
+    def kill(self, task_id: str) -> None:
+        """Kill all processes in the task's cgroups, without the help of another process. Raises OSError."""
+        for group in self.task_directories(task_id):
+            _kill(group)
 
     def oom_kills(self, task_id: str) -> int:
         """Return how many of the task's processes the OOM killer has killed; 0 if it has no memory cgroup."""
@@ -148,12 +154,10 @@ class CgroupManager:
         hierarchy = self._hierarchies.get("memory")
         if hierarchy is None:
             return ""
-        base = self._node_cgroup(hierarchy)
         try:
-            group = next((base / name for name in _cgroup_names(task_id) if (base / name).exists()), base / task_id)
-            return (group / names[hierarchy.version]).read_text()
+            return (find_task_cgroup(self._node_cgroup(hierarchy), task_id) / names[hierarchy.version]).read_text()
         except OSError:
-            return ""  # a plain process without limits has no cgroup
+            return ""  # without root, a plain process has no cgroup
 
     async def remove(self, task_id: str) -> None:
         """Kill any processes left in the task's cgroups and remove the cgroups.
@@ -202,6 +206,11 @@ class CgroupManager:
         return self._node_cgroup(self._hierarchies[controller]) / task_id
 
 
+def find_task_cgroup(parent: Path, task_id: str) -> Path:
+    """Return a task's cgroup in one hierarchy. It may not exist."""
+    return next((parent / name for name in _cgroup_names(task_id) if (parent / name).exists()), parent / task_id)
+
+
 def _cgroup_names(task_id: str) -> tuple[str, ...]:
     """Return a task's possible cgroup names: the Docker-style ID, and the task ID (processes and older releases).
 
@@ -211,17 +220,22 @@ def _cgroup_names(task_id: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys((name, task_id)))
 
 
-def _kill_and_remove(group: Path) -> None:
-    """Kill all processes in a cgroup, including those that escaped the task's process group, and remove it.
-
-    Child cgroups created by the task are removed first. Any of them may already have been removed by its creator.
-    """
-    cgroup_dirs = [Path(cgroup_dir) for cgroup_dir, _, _ in os.walk(group, topdown=False)]
-    for cgroup_dir in cgroup_dirs:
+def _kill(group: Path) -> None:
+    """Kill all processes in a cgroup and its children, including those that escaped the task's process group."""
+    if (group / "cgroup.kill").exists():  # cgroup v2 since Linux 5.14; no fork can outrun it
         with contextlib.suppress(FileNotFoundError):
-            for pid in (cgroup_dir / "cgroup.procs").read_text().split():
+            (group / "cgroup.kill").write_text("1")
+        return
+    for cgroup_dir, _, _ in os.walk(group, topdown=False):
+        with contextlib.suppress(FileNotFoundError):
+            for pid in Path(cgroup_dir, "cgroup.procs").read_text().split():
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(int(pid), signal.SIGKILL)
-    for cgroup_dir in cgroup_dirs:
+
+
+def _kill_and_remove(group: Path) -> None:
+    """Empty a cgroup and remove it, after the children that the task has created and may be removing itself."""
+    _kill(group)
+    for cgroup_dir, _, _ in os.walk(group, topdown=False):
         with contextlib.suppress(FileNotFoundError):
-            cgroup_dir.rmdir()
+            Path(cgroup_dir).rmdir()

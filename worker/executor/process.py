@@ -137,7 +137,7 @@ class ProcessExecutor:
             stdout=str(log.fifo(Stream.STDOUT)),
             stderr=str(log.fifo(Stream.STDERR)),
             ulimits=process.ulimits,
-            cgroup_procs=self._cgroups.procs_files(assignment.id, assignment.version.task.limits),
+            cgroup_procs=self._cgroups.procs_files(assignment.id),
             oom_score_adj=process.oom_score_adj,
             **self._netns_fields(assignment),
         )
@@ -232,7 +232,7 @@ class ProcessExecutor:
                 uid=process.identity.uid,
                 gid=process.identity.gid,
                 groups=process.identity.groups,
-                cgroup_procs=self._cgroups.procs_files(assignment.id, assignment.version.task.limits),
+                cgroup_procs=self._cgroups.procs_files(assignment.id),
                 timeout_s=check.timeout_s,
                 max_output=_MAX_OUTPUT_BYTES,
                 **self._netns_fields(assignment),
@@ -275,7 +275,7 @@ class ProcessExecutor:
             "groups": process.identity.groups,
             "umask": _UMASK,
             "rlimits": process.ulimits,
-            "cgroup_procs": self._cgroups.procs_files(assignment.id, version.task.limits),
+            "cgroup_procs": self._cgroups.procs_files(assignment.id),
             "oom_score_adj": process.oom_score_adj,
             **self._netns_fields(assignment),
         }

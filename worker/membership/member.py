@@ -10,6 +10,8 @@ from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from swarmpy.addresses import CONTROL_PORT, parse_address
 from swarmpy.api.v1.dispatcher_pb2 import TunnelResult
 from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
@@ -19,6 +21,7 @@ from swarmpy.errors import Code, SwarmError, node_removed, precondition
 from swarmpy.metrics import EventLoopLagMonitor
 from swarmpy.model.node import NodeSecurity
 from swarmpy.model.states import NodeRole
+from swarmpy.model.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.handler_table import HandlerTable
@@ -46,6 +49,7 @@ from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 from swarmpy.worker.session.local_node import SessionCallbacks, SessionHelloInfo
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from swarmpy.worker.session.session import Session
+from swarmpy.worker.session.stats.disk_consumers import DiskConsumerFinder, measure_consumers
 from swarmpy.worker.session.stats.sampler import NodeUsageReader, StatsSampler
 from swarmpy.worker.session.tunnels.runner import TunnelRunner
 
@@ -108,6 +112,9 @@ class ClusterComponents:
             runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)
         dial = partial(self.credentials.dial, ping_s=PING_S)
         self._tunnels = TunnelRunner(dial, api, self._report_tunnel)
+        tasks_dir = self._node_env.state_dir / "tasks"
+        measure = partial(measure_consumers, runtime.runner, tasks_dir, runtime.containers, runtime.processes)
+        self._disk_consumers = DiskConsumerFinder(measure, clock)
         self.session = self._make_session(rng, runtime)
         self.departure = NodeDeparture(runtime, self.session, self.endpoints, self.describer, self._removed, clock)
 
@@ -165,10 +172,20 @@ class ClusterComponents:
             ),
             dial_blocking=self.credentials.dial_blocking,
             sampler=StatsSampler(
-                reader.read, self.edge.take_traffic, self._clock, self.edge.take_route_sample, self._peer_faults.faults
+                reader.read,
+                self.edge.take_traffic,
+                self._clock,
+                self.edge.take_route_sample,
+                self._peer_faults.faults,
+                self._add_shortage_causes,
             ),
             take_version_counts=self.edge.take_version_counts,
         )
+
+    def _add_shortage_causes(self, report: StatsReport) -> StatsReport:
+        disk = report.disk and self._disk_consumers.with_consumers(report.disk)
+        evicted = self.runner.last_evicted(Reason.OUT_OF_MEMORY, RECENT_EVICTION_S)
+        return replace(report, disk=disk, evicted_task=evicted[:MAX_NAME_LENGTH])
 
     async def run(self) -> None:
         """Run the components until cancelled. Tasks keep running after the worker exits."""
@@ -185,6 +202,7 @@ class ClusterComponents:
                 group.create_task(self.edge.run())
                 group.create_task(self.firewall.run())
                 group.create_task(self._peers.run())
+                group.create_task(self._disk_consumers.run())
                 group.create_task(self._peer_faults.run(EchoResponder(self.session.on_move_notice)))
                 if not self.credentials.identity.is_locked:  # unlocking replaces this instance with a new one
                     group.create_task(self.session.run(self.credentials))

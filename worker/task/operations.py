@@ -335,6 +335,7 @@ class TaskOperations:
             reason=tracked.assignment.desired_reason,
             relative=(*task.container.command, *task.container.args) if in_own_directory else (),
             port=_assigned_port(tracked),
+            eviction=tracked.eviction,
         )
         self._set_final_state(tracked, outcome)
 
@@ -344,7 +345,8 @@ class TaskOperations:
         if ended is None or not 0 < ended.oom_kills <= tracked.status.oom_kills:
             return ended
         is_recent = seen_s is not None and self._clock.monotonic() - seen_s < OOM_BLAME_S
-        return ended if is_recent and tracked.signalled_s is None else dataclasses.replace(ended, oom_limit_bytes=0)
+        is_to_blame = is_recent and tracked.signalled_s is None
+        return ended if is_to_blame else dataclasses.replace(ended, oom_limit_bytes=0, oom_kills=0)
 
     def _set_final_state(self, tracked: TrackedTask, outcome: TaskOutcome, *, gave_up: bool = False) -> None:
         self.ended[outcome.state] += 1

@@ -33,6 +33,14 @@ class TaskOutcome:
     reason: Reason = Reason.NONE
 
 
+@dataclass(frozen=True, slots=True)
+class Eviction:
+    """The cause for which the node has killed a task to protect its reserve."""
+
+    reason: Reason
+    error: str
+
+
 def outcome_from_exit(
     *,
     ended: TaskExitResult | None,
@@ -41,6 +49,7 @@ def outcome_from_exit(
     reason: str,
     relative: Sequence[str] = (),
     port: int = 0,
+    eviction: Eviction | None = None,
 ) -> TaskOutcome:
     """Return the final state of a task that reached at least ACCEPTED.
 
@@ -55,8 +64,11 @@ def outcome_from_exit(
     stopped = f"stopped: {reason}" if reason else "stopped"
     if ended is None:
         return TaskOutcome(TaskState.SHUTDOWN, f"{stopped} before it was started")
-    if ended.oom_limit_bytes and ended.exit_code != 0:
-        error = f"out of memory: killed at limit {format_size(ended.oom_limit_bytes)}"
+    if eviction is not None and ended.exit_code != 0:
+        return TaskOutcome(TaskState.FAILED, "failed", eviction.error, ended.exit_code, eviction.reason)
+    if (ended.oom_limit_bytes or ended.oom_kills) and ended.exit_code != 0:
+        cause = f"at limit {format_size(ended.oom_limit_bytes)}" if ended.oom_limit_bytes else "as its node ran out"
+        error = f"out of memory: killed {cause}"
         return TaskOutcome(TaskState.FAILED, "failed", error, ended.exit_code, Reason.OUT_OF_MEMORY)
     if unhealthy:
         return TaskOutcome(TaskState.FAILED, "failed", f"unhealthy: {unhealthy}", ended.exit_code, Reason.UNHEALTHY)

@@ -21,6 +21,7 @@ from swarmpy.model.container import HealthState
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
+from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.protocol import Executor, ExistingTaskProcess, TaskExitResult
@@ -30,7 +31,7 @@ from swarmpy.worker.task.health_monitor import HealthMonitor
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, KeepLog, TaskOperations
 from swarmpy.worker.task.orphans import OrphanProcessReaper
-from swarmpy.worker.task.outcome import no_record_error
+from swarmpy.worker.task.outcome import Eviction, no_record_error
 from swarmpy.worker.task.reports import TaskStatusOutbox
 from swarmpy.worker.task.state import NEVER, Process, TaskOperationKind, TaskStep, next_step
 from swarmpy.worker.task.tracked_task import AssignmentsView, HealthLog, TrackedTask, recover_task
@@ -94,6 +95,7 @@ class TaskRunner:
         self._rng = rng
         self._boot_id, self._data_addr = boot_id, data_addr
         self._tasks: dict[str, TrackedTask] = {}
+        self._last_evictions: dict[Reason, tuple[str, float]] = {}
         self._draining = ConnectionDrainTracker(connections, clock, self._poke)
         self._orphans = OrphanProcessReaper(orphan_grace_s, clock)
         self._group: asyncio.TaskGroup | None = None
@@ -335,6 +337,29 @@ class TaskRunner:
             ):
                 tracked.oom_seen_s = self._clock.monotonic()
                 self._operations.publish(tracked, oom_kills=kills)
+
+    def all_tasks(self) -> list[Assignment]:
+        """Return the service tasks and standalone containers, including stopped ones."""
+        return [tracked.assignment for tracked in self._tasks.values()]
+
+    def started_tasks(self) -> list[Assignment]:
+        """Return the service tasks and standalone containers that may have processes."""
+        return [
+            tracked.assignment
+            for tracked in self._tasks.values()
+            if tracked.status.state >= TaskState.STARTING and not tracked.status.state.is_stopped
+        ]
+
+    def record_eviction(self, task_id: str, eviction: Eviction) -> None:
+        """Record why a task is about to be killed, for its final status."""
+        if tracked := self._tasks.get(task_id):
+            tracked.eviction = eviction
+            self._last_evictions[eviction.reason] = tracked.assignment.short_name, self._clock.monotonic()
+
+    def last_evicted(self, reason: Reason, max_age_s: float) -> str:
+        """Return the name of the last task that was evicted for this reason; empty if that is too long ago."""
+        name, evicted_s = self._last_evictions.get(reason, ("", 0.0))
+        return name if self._clock.monotonic() - evicted_s < max_age_s else ""
 
     def delayed(self, task_id: str, reason: str) -> None:
         """Record that part of a task's preparation is being retried. An empty `reason` means it has recovered."""

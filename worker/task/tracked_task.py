@@ -20,6 +20,7 @@ from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
 from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.task.journal import TaskRecord
+from swarmpy.worker.task.outcome import Eviction
 from swarmpy.worker.task.state import Process, TaskStepInputs
 
 MAX_CHECK_RESULTS: Final = 5
@@ -51,6 +52,7 @@ class TrackedTask:
     process: Process = Process.ABSENT
     start_time: int = 0  # in clock ticks; with the PID, identifies the process uniquely
     ended: TaskExitResult | None = None
+    eviction: Eviction | None = None
     oom_seen_s: float | None = None  # when an OOM kill was last noticed while it kept running
 
     removed: bool = False  # no longer assigned; deleted once it has stopped

@@ -7,15 +7,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from swarmpy.model.stats_report import DiskSample
-from swarmpy.worker.session.stats.counters import ResourceCounters
-from swarmpy.worker.session.stats.kernel_files import (
+from swarmpy.worker.machine.kernel_files import (
     TICKS_PER_S,
     find_value,
     read_file,
     read_interfaces,
+    read_memory,
     sum_interfaces,
 )
+from swarmpy.worker.session.stats.counters import ResourceCounters
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,16 +33,15 @@ class HostUsageSample:
 def read_machine(proc: str, sys: str) -> HostUsageSample:
     """Read the machine's counters from procfs and sysfs, which are mounted at these paths."""
     cpus = [line for line in (read_file(f"{proc}/stat") or b"").splitlines() if line.startswith(b"cpu")]
-    meminfo, vmstat = read_file(f"{proc}/meminfo"), read_file(f"{proc}/vmstat")
-    total, available = _kib(find_value(meminfo, b"MemTotal:")), _kib(find_value(meminfo, b"MemAvailable:"))
+    memory, vmstat = read_memory(proc), read_file(f"{proc}/vmstat")
     counters = ResourceCounters(
         _busy_s(cpus[0]) if cpus else None,
-        max(0, total - available) if total is not None and available is not None else None,
+        max(0, memory.total_bytes - memory.available_bytes) if memory else None,
         *sum_interfaces(_external_interfaces(proc, sys)),
         _kib(find_value(vmstat, b"pgpgin ")),
         _kib(find_value(vmstat, b"pgpgout ")),
     )
-    return HostUsageSample(counters, len(cpus[1:]) or None, total)
+    return HostUsageSample(counters, len(cpus[1:]) or None, memory.total_bytes if memory else None)
 
 
 def _kib(value: int | None) -> int | None:
@@ -74,14 +76,16 @@ def _network_cards(sys: str) -> set[str]:
 
 def read_fullest_disk(directories: Iterable[Path]) -> DiskSample | None:
     """Return the space on the fullest file system among those of the directories that exist."""
-    disks = []
+    disks, inode_ratio = [], 0.0
     for directory in directories:
         try:
             space = os.statvfs(directory)
         except OSError:
             continue
+        if space.f_files > space.f_ffree >= 0:  # btrfs has no fixed number of inodes, and reports 0
+            inode_ratio = max(inode_ratio, 1 - space.f_ffree / space.f_files)
         used = space.f_blocks - space.f_bfree
         if used >= 0 and (total := used + space.f_bavail):
             size = space.f_frsize
             disks.append(DiskSample(path=str(directory), used_bytes=used * size, total_bytes=total * size))
-    return max(disks, key=lambda disk: disk.used_bytes / disk.total_bytes, default=None)
+    return replace(max(disks, key=lambda disk: disk.byte_ratio), inode_ratio=inode_ratio) if disks else None

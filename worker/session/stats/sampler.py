@@ -134,6 +134,7 @@ class StatsSampler:
         take_traffic: returns the load balancer's counts since the previous call, or None if they are unavailable.
         take_routes: the same for the responses by route.
         peer_faults: returns the broken paths to other nodes, or None if they are unknown.
+        add_causes: adds what explains a shortage of disk space or memory to a report.
     """
 
     def __init__(
@@ -143,11 +144,13 @@ class StatsSampler:
         clock: Clock,
         take_routes: Callable[[], Awaitable[RouteSample | None]] = _no_routes,
         peer_faults: Callable[[], tuple[PeerFault, ...] | None] = lambda: None,
+        add_causes: Callable[[StatsReport], StatsReport] = lambda report: report,
     ) -> None:
         self._read = read
         self._take_traffic = take_traffic
         self._take_routes = take_routes
         self._peer_faults = peer_faults
+        self._add_causes = add_causes
         self._clock = clock
 
     async def run(self, requested_period_s: Callable[[], float], send: Callable[[bytes], Awaitable[None]]) -> None:
@@ -176,4 +179,5 @@ class StatsSampler:
                 traffic_since_s += elapsed_s
                 report = msgspec.structs.replace(report, traffic=limit_traffic(traffic), traffic_s=elapsed_s)
             report = msgspec.structs.replace(report, routes=await self._take_routes(), peer_faults=self._peer_faults())
+            report = self._add_causes(report)
             await send(msgspec.msgpack.encode(msgspec.structs.replace(report, sent_at=self._clock.now())))

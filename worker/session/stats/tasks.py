@@ -1,6 +1,6 @@
 """The resource counters of tasks: from cgroups for containers, and from procfs for plain processes.
 
-A plain process has no cgroup unless it has limits, and procfs needs no root.
+A plain process has a cgroup only on a node that runs as root, and procfs needs no root.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarmpy.worker.session.stats.counters import UNKNOWN, ResourceCounters
-from swarmpy.worker.session.stats.kernel_files import (
+from swarmpy.worker.machine.kernel_files import (
     TICKS_PER_S,
     find_value,
     read_file,
     read_interfaces,
     sum_interfaces,
 )
+from swarmpy.worker.session.stats.counters import UNKNOWN, ResourceCounters
 
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 # Bytes read and written, by device, in cgroup v2 and v1.

@@ -31,6 +31,7 @@ from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import FakeProposer, put, running_store
+from tests.unit.manager.alerts.test_issues import disk_report
 
 URL = "http://127.0.0.1/secret-token"
 UP = Node(id="n1", spec=NodeSpec(name="node1"), state=NodeState.READY, boot_id="boot")
@@ -44,7 +45,17 @@ class Rig:
         self.store, self.log, self.clock = store, log, FakeClock()
         self.attempts, self.failures, self.hanging, self.disks, self.has_quorum = [], [], set(), {}, True
         self.loops, self.endpoints = {}, {}
-        self.loop = AlertLoop(store, self.clock, os.urandom, lambda: self.disks, dict, dict, self.loops, dict, dict)
+        self.loop = AlertLoop(
+            store,
+            self.clock,
+            os.urandom,
+            lambda: {node_id: disk_report(ratio) for node_id, ratio in self.disks.items()},
+            dict,
+            dict,
+            self.loops,
+            dict,
+            dict,
+        )
         self.delivery = AlertDelivery(store, self.clock, self, self._read_barrier, self.loops)
         self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.delivery.last_outcome)
 

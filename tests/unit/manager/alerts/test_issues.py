@@ -16,6 +16,7 @@ from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, NodeState, RestartCondition, RunState, TaskState, UpdateState
+from swarmpy.model.stats_report import DiskSample, ResourceSample, StatsReport
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 from tests.support.releases import paused_by_hand, rolled_back, with_canary, with_request
@@ -45,10 +46,17 @@ def failed(task_id="t0", **fields):
     return starting(task_id, **stopped | fields)
 
 
-async def find(*rows, disk=0.5, silent=None):
+def disk_report(used_ratio):
+    disk = DiskSample("/", round(used_ratio * 100), 100)
+    return StatsReport(disk=disk, machine=ResourceSample(memory_bytes=0), memory_total_bytes=1 << 30)
+
+
+async def find(*rows, disk=0.5, silent=None, report=None):
     async with running_store() as store:
         await store.update(lambda tx: [tx.create(TABLES[type(row)], row) for row in rows] and None)
-        return find_issues(store.view(), {} if disk is None else {"n1": disk}, NOW, silent_nodes=silent)
+        return find_issues(
+            store.view(), {} if disk is None else {"n1": report or disk_report(disk)}, NOW, silent_nodes=silent
+        )
 
 
 async def only_issue(*rows, **options):

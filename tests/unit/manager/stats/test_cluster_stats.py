@@ -168,7 +168,7 @@ async def test_a_silent_node_is_unknown_and_its_services_are_partial(leader):
     assert (db.running_tasks, db.measured_tasks, db.usage) == (1, 0, Usage())
     silent = leader.stats.nodes()[1]
     assert (silent.usage, silent.sampled_at, silent.disk_ratio) == (Usage(), None, None)
-    assert leader.stats.disk_ratios() == {"n1": 0.9}
+    assert {node_id: report.disk.fullness for node_id, report in leader.stats.reports().items()} == {"n1": 0.9}
     await leader.stats.record_history()
     assert [point.partial for point in leader.stats.history(WEB, 60)] == [True]
 

@@ -127,9 +127,14 @@ def test_a_node_without_controllers_refuses_limits_with_the_reason(top: Path) ->
     assert cgroups.capabilities == (Capability.LIMIT_PIDS,)
     with pytest.raises(SwarmError, match=r"cannot enforce limit-memory: no cgroup hierarchy .* memory controller"):
         cgroups.create("task", ALL)
+
+
+def test_a_task_without_limits_is_counted_unless_an_older_release_started_it(top: Path) -> None:
+    cgroups = CgroupManager({"pids": CgroupHierarchy(top, 2)}, "node", FakeClock())
     cgroups.create("task", Resources())
-    assert not (top / "swarmpy" / "node" / "task").exists()
-    assert cgroups.procs_files("task", Resources()) == ()
+    assert cgroups.procs_files("task") == (str(top / "swarmpy/node/task/cgroup.procs"),)
+    assert not (top / "swarmpy/node/task/pids.max").exists()
+    assert cgroups.procs_files("older") == ()
 
 
 def test_a_hierarchy_that_cannot_be_written_is_a_missing_capability(tmp_path: Path) -> None:
@@ -144,7 +149,7 @@ def test_a_task_joins_one_group_for_all_controllers_of_a_hierarchy(top: Path) ->
     limits = Resources(memory_bytes=1 << 20, pids=5)
     cgroups.create("task", limits)
     group = top / "swarmpy" / "node" / "task"
-    assert cgroups.procs_files("task", limits) == (str(group / "cgroup.procs"),)
+    assert cgroups.procs_files("task") == (str(group / "cgroup.procs"),)
     assert (group / "memory.max").read_text() == "1048576"
     assert (group / "pids.max").read_text() == "5"
     assert cgroups.oom_limit("task") == 0

@@ -6,8 +6,8 @@ import os
 
 import pytest
 
+from swarmpy.worker.machine.kernel_files import TICKS_PER_S
 from swarmpy.worker.session.stats.counters import ResourceCounters
-from swarmpy.worker.session.stats.kernel_files import TICKS_PER_S
 from swarmpy.worker.session.stats.machine import read_fullest_disk, read_machine
 from swarmpy.worker.session.stats.tasks import SampledTask, TaskUsageReader
 

@@ -1,0 +1,90 @@
+"""The issues of nodes that are short of memory, disk space or inodes, with the tasks that use the most. Pure."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter, itemgetter
+from typing import Final, NamedTuple
+
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.store.tables import SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.issues import Condition, Severity
+from swarmpy.model.node import Node
+from swarmpy.model.stats_report import DISK_RECOVERED, MAX_CONSUMERS, ResourceSample, StatsReport
+from swarmpy.units import human_bytes
+
+DISK_WARNING: Final = 0.85
+DISK_CRITICAL: Final = 0.95
+MEMORY_LEFT_WARNING: Final = 0.15
+MEMORY_LEFT_RECOVERED: Final = 0.20
+MAX_COUNTED_MEMORY_BYTES: Final = 8 << 30
+"""The fractions above apply to at most this much, since a large database server is meant to use nearly all memory."""
+CONDITIONS: Final = (Condition.DISK_USAGE, Condition.MEMORY_USAGE)
+
+
+class Shortage(NamedTuple):
+    condition: Condition
+    severity: Severity
+    summary: str
+    advice: IssueAdvice
+
+
+def find_shortages(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
+    """Yield a node's shortages. A bare `Condition` is undecided."""
+    yield from _check_disk(view, node, report)
+    yield from _check_memory(view, node, report)
+
+
+def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
+    disk = report.disk
+    if disk is None or DISK_RECOVERED < disk.fullness <= DISK_WARNING:
+        yield Condition.DISK_USAGE
+    elif disk.fullness > DISK_WARNING:
+        cause = "a file system with the node's state, images or volumes is nearly full"
+        if disk.inode_ratio > disk.byte_ratio:
+            summary = f"has used {disk.inode_ratio:.0%} of its disk's inodes"
+            cause += _largest("the most files", ((one.name, one.inodes) for one in disk.consumers), "{:,}".format)
+        else:
+            summary = f"has used {disk.byte_ratio:.0%} of its disk"
+            cause += _largest("the largest", ((one.name, one.size_bytes) for one in disk.consumers), human_bytes)
+        writers = _by_task(view, node, report, attrgetter("written_bytes_per_s"))
+        cause += _largest("writing the most", writers, lambda rate: f"{human_bytes(rate)}/s")
+        fix = (
+            f"remove or roll back a service that fills it; on {node.name}, run `swarmpy system df` and "
+            "`swarmpy system prune`; or enlarge the disk"
+        )
+        severity = Severity.CRITICAL if disk.fullness > DISK_CRITICAL else Severity.WARNING
+        yield Shortage(Condition.DISK_USAGE, severity, summary, IssueAdvice(cause, fix))
+
+
+def _check_memory(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
+    total, used = report.memory_total_bytes, report.machine.memory_bytes
+    if not total or used is None:
+        yield Condition.MEMORY_USAGE
+        return
+    left = (total - used) / min(total, MAX_COUNTED_MEMORY_BYTES)
+    if report.evicted_task or left < MEMORY_LEFT_WARNING:
+        summary = "has run out of memory" if report.evicted_task else f"has used {used / total:.0%} of its memory"
+        cause = f"it has evicted {report.evicted_task}; now " if report.evicted_task else ""
+        cause += f"{human_bytes(max(int(total - used), 0))} of {human_bytes(total)} is available"
+        cause += _largest("the largest tasks", _by_task(view, node, report, attrgetter("memory_bytes")), human_bytes)
+        fix = "limit a service with `swarmpy service update --limit-memory SIZE SERVICE`, or add memory or a node"
+        yield Shortage(Condition.MEMORY_USAGE, Severity.WARNING, summary, IssueAdvice(cause, fix))
+    elif left < MEMORY_LEFT_RECOVERED:
+        yield Condition.MEMORY_USAGE
+
+
+def _by_task(
+    view: StoreView, node: Node, report: StatsReport, amount: Callable[[ResourceSample], float | None]
+) -> Iterator[tuple[str, int]]:
+    for task in view.find(TASKS, "node_id", node.id):
+        if task.id in report.tasks and (service := view.get(SERVICES, task.service_id)) is not None:
+            yield f"{service.name}.{task.place}", int(amount(report.tasks[task.id]) or 0)
+
+
+def _largest(heading: str, amounts: Iterable[tuple[str, int]], show: Callable[[int], str]) -> str:
+    """Return a clause such as `; the largest: web.1 (1GiB), db.1 (20MiB)`; empty if all amounts are 0."""
+    rows = heapq.nlargest(MAX_CONSUMERS, filter(itemgetter(1), amounts), key=itemgetter(1))
+    return f"; {heading}: {', '.join(f'{name} ({show(amount)})' for name, amount in rows)}" if rows else ""

@@ -1,0 +1,36 @@
+"""The accounting of memory and process IDs, on copies of the kernel's files."""
+
+from swarmpy.worker.reserve.meters import MemoryMeter, ProcessMeter
+from swarmpy.worker.reserve.policy import Reading
+
+MEMINFO = "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 200 kB\nSwapTotal: 500 kB\nSwapFree: 100 kB\n"
+
+
+def make_meter(kind, directory, files):
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    return kind(directory, str(directory))
+
+
+def test_memory_includes_swap_and_tmpfs_but_no_cache(tmp_path):
+    stat = "anon 1\nfile 9000\nkernel 7100\nshmem 10\nactive_file 8000\nslab_reclaimable 7000\n"
+    files = {"meminfo": MEMINFO, "memory.current": "99999", "memory.stat": stat, "memory.swap.current": "1000\n"}
+    assert make_meter(MemoryMeter, tmp_path, files).read() == Reading(1000 << 10, 300 << 10, 1111)
+
+
+def test_the_cache_of_zfs_is_available(tmp_path):
+    files = {"meminfo": MEMINFO, "spl/kstat/zfs/arcstats": "c_min  4  1024\nsize   4  3072\nl2_size  4  99\n"}
+    assert make_meter(MemoryMeter, tmp_path, files).read().available == 302 << 10
+
+
+def test_memory_is_limited_only_when_a_burst_could_exhaust_it(tmp_path):
+    meter = make_meter(MemoryMeter, tmp_path, {"meminfo": MEMINFO.replace("100 kB", "0 kB"), "memory.current": "0"})
+    for limit, written in ((1 << 30, str(1 << 30)), (8 << 30, "max"), (None, "max")):
+        meter.set_limit(limit)
+        assert (tmp_path / "memory.high").read_text() == written
+
+
+def test_process_ids_end_at_the_lower_of_the_kernels_limits(tmp_path):
+    files = {"sys/kernel/pid_max": "32768\n", "sys/kernel/threads-max": "8000\n", "loadavg": "0.1 0.2 0.3 2/300 77\n"}
+    assert make_meter(ProcessMeter, tmp_path, files | {"pids.current": "40\n"}).read() == Reading(8000, 7700, 40)

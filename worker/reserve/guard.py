@@ -1,0 +1,147 @@
+"""The loop that keeps a reserve available, by evicting the task that grows into it.
+
+The kernel's OOM killer cannot do that job. It acts only after the machine has thrashed, and it ranks single processes,
+so it kills a database rather than one of 25 smaller workers. Nothing in the kernel ends a task that takes all process
+IDs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Final
+
+import structlog
+
+from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.clock import Clock
+from swarmpy.linux.syscalls import lock_memory
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.fairness import iterate_cooperatively
+from swarmpy.worker.executor.cgroup_manager import CgroupManager, find_task_cgroup
+from swarmpy.worker.reserve.meters import MemoryMeter, Meter, ProcessMeter
+from swarmpy.worker.reserve.policy import NEVER_KILLED, Candidate, Reserve
+from swarmpy.worker.task.outcome import Eviction
+from swarmpy.worker.task.runner import TaskRunner
+
+BASELINE_INTERVAL_S: Final = 10.0
+"""A task's baseline is measured after it has run for one whole interval."""
+RELEASE_TIMEOUT_S: Final = 30.0
+"""How long an evicted task may take to release what it has used, before another one is evicted."""
+RETRY_DELAY_S: Final = 10.0
+
+_log = structlog.get_logger()
+
+
+class ReserveGuard:
+    """Keeps `amount` of one resource available to the node; with None, the meter's default."""
+
+    def __init__(
+        self, meter: Meter, amount: int | None, runner: TaskRunner, cgroups: CgroupManager, clock: Clock
+    ) -> None:
+        self._meter, self._runner, self._cgroups, self._clock = meter, runner, cgroups, clock
+        self._amount = amount
+        self._limit = 0
+        self._has_new_limit = asyncio.Event()
+        self._baselines: dict[tuple[str, int], int | None] = {}  # by task ID and run
+
+    async def run(self) -> None:
+        """Run until cancelled. An eviction waits for no thread or process, since a shortage may stall them all."""
+        await self._runner.recovered.wait()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._measure_baselines())
+            while True:
+                limiting = group.create_task(self._apply_limits())
+                try:
+                    await self._watch()
+                except (OSError, ValueError) as error:  # no file descriptors, or an unknown kernel file format
+                    _log.error("reserve_check_failed", cgroup=str(self._meter.cgroup), error=str(error))
+                limiting.cancel()
+                await self._clock.sleep(RETRY_DELAY_S)
+
+    async def _watch(self) -> None:
+        reserve = Reserve(self._amount or self._meter.default_reserve(self._meter.read().total), self._meter.tolerance)
+        read_s = next_eviction_s = self._clock.monotonic()
+        self._limit = 0
+        while True:
+            now_s, reading = self._clock.monotonic(), self._meter.read()
+            if not reserve.observe(reading, now_s - read_s):
+                next_eviction_s = now_s
+            elif now_s >= next_eviction_s:
+                if victim := reserve.choose_victim(self._candidates(), reading.total):
+                    self._evict(victim)
+                    next_eviction_s = self._clock.monotonic() + RELEASE_TIMEOUT_S
+                else:
+                    reserve.accept(reading)
+            if abs(reserve.limit - self._limit) > self._meter.tolerance // 2:
+                self._limit = reserve.limit
+                self._has_new_limit.set()
+            read_s = now_s
+            await self._clock.sleep(reserve.interval_s)
+
+    def _evict(self, victim: Candidate) -> None:
+        eviction = Eviction(self._meter.reason, self._meter.explain(victim.used))
+        self._runner.record_eviction(victim.task_id, eviction)
+        self._cgroups.kill(victim.task_id)
+        _log.warning("task_evicted", task=victim.task_id, reason=eviction.error)
+
+    def _candidates(self) -> Iterator[Candidate]:
+        for key, assignment in self._running_tasks().items():
+            task = assignment.version.task
+            yield Candidate(
+                assignment.id,
+                self._used_by(assignment),
+                baseline=self._baselines.get(key) or 0,
+                reserved=self._meter.reserved_by(task.reservations),
+                has_data=bool(writable_mounts(task)),
+                oom_score_adj=NEVER_KILLED if assignment.fitting.no_oom_kill else task.container.oom_score_adj,
+            )
+
+    async def _apply_limits(self) -> None:
+        try:
+            while await self._has_new_limit.wait():
+                self._has_new_limit.clear()
+                await run_to_completion(asyncio.to_thread(self._set_limit, self._limit))
+        finally:
+            self._set_limit(None)  # without evictions, tasks would stall at the limit for good
+
+    def _set_limit(self, limit: int | None) -> None:
+        try:
+            self._meter.set_limit(limit)
+        except OSError as error:
+            _log.warning("reserve_limit_failed", cgroup=str(self._meter.cgroup), error=str(error))
+
+    async def _measure_baselines(self) -> None:
+        self._baselines = dict.fromkeys(self._running_tasks())
+        while True:
+            tasks, known = self._running_tasks(), self._baselines
+            self._baselines = {key: known.get(key) for key in tasks}
+            async for key in iterate_cooperatively(key for key in tasks if key in known and known[key] is None):
+                self._baselines[key] = self._used_by(tasks[key])
+            await self._clock.sleep(BASELINE_INTERVAL_S)
+
+    def _running_tasks(self) -> dict[tuple[str, int], Assignment]:
+        return {(task.id, task.run): task for task in self._runner.started_tasks()}
+
+    def _used_by(self, task: Assignment) -> int:
+        return self._meter.used_by(find_task_cgroup(self._meter.cgroup, task.id))
+
+
+async def keep_reserve(reserve_bytes: int | None, runner: TaskRunner, cgroups: CgroupManager, clock: Clock) -> None:
+    """Guard each resource that this node's cgroups account for, until cancelled.
+
+    Args:
+        reserve_bytes: the reserve of memory; None for the default. With 0, nothing is guarded.
+    """
+    if reserve_bytes == 0:
+        return
+    async with asyncio.TaskGroup() as group:
+        if cgroup := cgroups.parent("pids"):
+            group.create_task(ReserveGuard(ProcessMeter(cgroup), None, runner, cgroups, clock).run())
+        if cgroup := cgroups.parent("memory"):
+            group.create_task(ReserveGuard(MemoryMeter(cgroup), reserve_bytes, runner, cgroups, clock).run())
+            try:
+                lock_memory()  # or else a shortage would page out the code that ends it, and that sends heartbeats
+            except OSError as error:
+                _log.info("worker_memory_not_locked", error=str(error))

@@ -1,0 +1,91 @@
+"""The search for the tasks and volumes that fill a node's disk. It runs only while the disk is nearly full."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.stats_report import DISK_RECOVERED, MAX_CONSUMERS, MAX_NAME_LENGTH, DiskConsumer, DiskSample
+from swarmpy.trees import measure_tree
+from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
+from swarmpy.worker.task.runner import TaskRunner
+
+if TYPE_CHECKING:
+    from swarmpy.worker.executor.container.components import ContainerSubsystem
+
+MIN_INTERVAL_S: Final = 15.0
+MAX_TIME_SHARE: Final = 0.01
+"""The share of the time that may be spent measuring. A node with many files measures less often."""
+
+_log = structlog.get_logger()
+
+
+class DiskConsumerFinder:
+    """Measures in the background, so that a slow search never delays a report."""
+
+    def __init__(self, measure: Callable[[], AsyncIterator[DiskConsumer]], clock: Clock) -> None:
+        self._measure, self._clock = measure, clock
+        self._is_needed = asyncio.Event()
+        self._largest: tuple[DiskConsumer, ...] = ()
+
+    def with_consumers(self, disk: DiskSample) -> DiskSample:
+        """Add the latest results to a sample. The sample decides whether the search continues."""
+        if disk.fullness > DISK_RECOVERED:
+            self._is_needed.set()
+        else:
+            self._is_needed.clear()
+            self._largest = ()
+        return msgspec.structs.replace(disk, consumers=self._largest)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while await self._is_needed.wait():
+            started_s = self._clock.monotonic()
+            try:
+                found = [consumer async for consumer in self._measure()]
+            except (SwarmError, OSError) as error:
+                _log.warning("disk_consumers_unknown", error=str(error))
+                found = []
+            ranked = (heapq.nlargest(MAX_CONSUMERS, found, key=attrgetter(key)) for key in ("size_bytes", "inodes"))
+            self._largest = tuple(dict.fromkeys(consumer for ranking in ranked for consumer in ranking))
+            await self._clock.sleep(max((self._clock.monotonic() - started_s) / MAX_TIME_SHARE, MIN_INTERVAL_S))
+
+
+async def measure_consumers(
+    runner: TaskRunner, tasks_dir: Path, containers: ContainerSubsystem | None, jobs: ForkServerClient
+) -> AsyncIterator[DiskConsumer]:
+    """Yield the usage of each task, running or not, with its logs, and of each volume that is on the node's disk."""
+    names = {task.id: task.short_name for task in runner.all_tasks()}
+    for task_id, name in names.items():
+        size_bytes, inodes = await jobs.run(partial(measure_tree, tasks_dir / task_id))
+        layer_bytes, layer_inodes = await _measure_layer(containers, task_id) if containers else (0, 0)
+        yield DiskConsumer(name[:MAX_NAME_LENGTH], size_bytes + layer_bytes, inodes + layer_inodes)
+    if containers is None:
+        return
+    usage = await containers.volume_catalog.users.usage()
+    for volume in await asyncio.to_thread(containers.volumes.list):
+        if not volume.options:
+            path = containers.volumes.host_path(volume)
+            user = min(filter(None, map(names.get, usage.containers_using(volume, str(path)))), default="")
+            name = f"volume {volume.name} of {user}" if user else f"volume {volume.name}"
+            yield DiskConsumer(name[:MAX_NAME_LENGTH], *await jobs.run(partial(measure_tree, path)))
+
+
+async def _measure_layer(containers: ContainerSubsystem, task_id: str) -> tuple[int, int]:
+    try:
+        usage = await (await containers.images.open()).usage(task_id)
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:
+            _log.warning("task_layer_size_unknown", task=task_id, error=error.message)
+        return 0, 0
+    return usage.size_bytes, usage.inodes
