@@ -272,8 +272,7 @@ class Node:
         processes.kill_all(self.processes)
         processes.kill_all(self._cgroup_pids)  # containers, which have neither the node's mark nor its directories
         for top in self.cgroups():
-            for directory in (*sorted(filter(Path.is_dir, top.rglob("*")), reverse=True), top):
-                blocking_until(partial(_try_remove_cgroup, directory), what=f"{directory} is empty")
+            remove_cgroup_tree(top)
 
     def freeze(self, process: str = "") -> None:
         """Suspend one process, or the whole node, with SIGSTOP to simulate an overloaded machine. `thaw` resumes it."""
@@ -323,6 +322,11 @@ class Node:
     def _read_proc_net(self, name: str) -> list[str]:
         """Return the rows of a /proc/net table in this node's network namespace."""
         return open_in(self.location.netns, Path(f"/proc/thread-self/net/{name}").read_text).splitlines()[1:]
+
+
+def remove_cgroup_tree(top: Path) -> None:
+    for directory in (*sorted(filter(Path.is_dir, top.rglob("*")), reverse=True), top):
+        blocking_until(partial(_try_remove_cgroup, directory), what=f"{directory} is empty")
 
 
 def _try_remove_cgroup(cgroup: Path) -> bool:

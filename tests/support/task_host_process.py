@@ -14,6 +14,7 @@ from typing import Self
 
 from scripts.cluster import until
 from scripts.cluster.forks import ForkedProcess
+from scripts.cluster.node import remove_cgroup_tree
 from swarmpy.errors import SwarmError
 from swarmpy.worker.taskhost.client import TaskHostClient, socket_path
 
@@ -28,8 +29,9 @@ def node_key(state_dir: Path) -> str:
 
 def remove_cgroups(state_dir: Path) -> None:
     """Remove the cgroups that a killed worker left behind."""
-    for group in Path("/sys/fs/cgroup").glob(f"*/swarmpy/{node_key(state_dir)}"):
-        group.rmdir()
+    root, node = Path("/sys/fs/cgroup"), f"swarmpy/{node_key(state_dir)}"
+    for top in (*root.glob(node), *root.glob(f"*/{node}")):
+        remove_cgroup_tree(top)
     for top in Path("/sys/fs/cgroup").glob("*/swarmpy"):
         with contextlib.suppress(OSError):  # it still contains another node's cgroups
             top.rmdir()
