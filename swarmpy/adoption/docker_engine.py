@@ -10,12 +10,11 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from swarmpy.docker_json.node_info import API_VERSION
 from swarmpy.errors import Code, SwarmError, invalid
 
 Document: TypeAlias = Mapping[str, Any]
 _REQUEST_TIMEOUT_S: Final = 30.0
-_API_VERSION: Final = "v1.41"
-"""The Engine API version to use, supported by Docker releases since 2020."""
 
 
 @dataclass(frozen=True)
@@ -42,17 +41,32 @@ async def read_swarm(host: str) -> DockerSwarm:
     if url.scheme not in ("unix", "tcp") or not (url.path if url.scheme == "unix" else url.netloc):
         raise invalid(f"--host: {host!r} is not a valid Docker host: use unix:///PATH or tcp://HOST:PORT")
     connector = aiohttp.UnixConnector(url.path) if url.scheme == "unix" else aiohttp.TCPConnector()
-    base = f"http://{'docker' if url.scheme == 'unix' else url.netloc}/{_API_VERSION}/"
+    base = f"http://{'docker' if url.scheme == 'unix' else url.netloc}/"
     timeout = aiohttp.ClientTimeout(total=_REQUEST_TIMEOUT_S)
     async with aiohttp.ClientSession(base, connector=connector, timeout=timeout) as session:
+        prefix = f"v{await _negotiate_version(session, host)}"
         kinds = ("services", "networks", "configs", "secrets", "nodes")
-        found = {kind: await _get(session, host, kind) for kind in kinds}
+        found = {kind: await _get(session, host, f"{prefix}/{kind}") for kind in kinds}
         listed = {network["Id"] for network in found["networks"]}
         for target in sorted(
             _attached_network_ids(found["services"]) - listed
         ):  # unlisted swarm-scoped IDs, such as for `host`
-            found["networks"].append(await _get(session, host, f"networks/{target}?scope=swarm"))
+            found["networks"].append(await _get(session, host, f"{prefix}/networks/{target}?scope=swarm"))
     return DockerSwarm(**found)
+
+
+async def _negotiate_version(session: aiohttp.ClientSession, host: str) -> str:
+    """Return the API version that our parsers follow, or the nearest that the engine accepts."""
+    reported = await _get(session, host, "version")
+    try:
+        newest = min(API_VERSION, str(reported["ApiVersion"]), key=_version_numbers)
+        return max(newest, str(reported.get("MinAPIVersion") or newest), key=_version_numbers)
+    except (KeyError, TypeError, ValueError) as error:
+        raise invalid(f"{host} is not a Docker engine: it reported no valid API version") from error
+
+
+def _version_numbers(version: str) -> tuple[int, ...]:
+    return tuple(map(int, version.split(".")))
 
 
 def _attached_network_ids(services: Iterable[Document]) -> set[str]:
