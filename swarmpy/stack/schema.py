@@ -93,7 +93,10 @@ _IGNORED_KEYS: Final[Keys] = {
     "mac_address": _OWN_ADDRESS,
     **dict.fromkeys(("mem_swappiness", "memswap_limit", "oom_kill_disable", "storage_opt"), _NO_SUCH_LIMIT),
     "platform": IgnoredKey("each node pulls the image for its own platform"),
-    "pull_policy": IgnoredKey("`stack deploy --resolve-image` controls when registries are queried"),
+    **dict.fromkeys(
+        ("pull_policy", "pull_refresh_after"),
+        IgnoredKey("`stack deploy --resolve-image` controls when registries are queried"),
+    ),
     "use_api_socket": IgnoredKey("nodes have no Docker Engine socket to mount"),
     "userns_mode": IgnoredKey("containers share their node's user namespace"),
 }
@@ -149,6 +152,7 @@ _SERVICE: Final[Keys] = {
     "ports": CollectionItemSchema(
         dict.fromkeys(("target", "published", "protocol", "mode", "host_ip", "name", "app_protocol"))
     ),
+    "pre_start": None,  # a step may have any key of a container, so its parser rejects them
     "secrets": CollectionItemSchema(_FILE),
     "volumes": CollectionItemSchema(_MOUNT),
     "x-pre_deploy": _HOOK,
@@ -200,6 +204,10 @@ _DOCUMENT: Final[Keys] = {
     "volumes": CollectionItemSchema(dict.fromkeys(("name", "external", "driver", "driver_opts", "labels"))),
     "configs": CollectionItemSchema(_DATA),
     "secrets": CollectionItemSchema(_DATA),
+    "jobs": RejectedKey(
+        "is not supported, and they would not run: make each a service with `deploy: {mode: replicated-job}`, and give "
+        "it `x-swarmpy: {schedule: CRON}` or a profile unless a deploy should run it"
+    ),
     "models": _REJECTED_KEYS["models"],
     "x-swarmpy": {"runtime": None},
 }

@@ -11,7 +11,7 @@ from typing import Final
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.stack.files.tree import SourceLocation, YamlNode, describe_type
 
-_SECTIONS: Final = ("services", "networks", "volumes", "configs", "secrets")
+_SECTIONS: Final = ("services", "networks", "volumes", "configs", "secrets", "jobs")
 
 
 @dataclass(frozen=True)

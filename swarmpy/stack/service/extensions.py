@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from typing import Final
 
 from swarmpy.errors import invalid
 from swarmpy.model.autoscaling import AutoscalingPolicy
@@ -23,6 +24,8 @@ from swarmpy.stack.diagnostics import StackDiagnostics, attribute_errors_to, did
 from swarmpy.stack.files.tree import YamlNode
 from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.service.container import child_mapping, replace_fields
+
+_USE_A_JOB: Final = "make the step a service, and depend on it with `condition: service_completed_successfully`"
 
 
 def parse_release(
@@ -47,19 +50,46 @@ def _parse_release_setting(parse: Callable[[str], ReleaseFields], node: YamlNode
 def _parse_hook(
     keys: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
 ) -> UpdateHook | None:
-    """Parse `x-swarmpy.before_update`, or `x-pre_deploy`, which is Uncloud's name for it."""
+    """Parse `x-swarmpy.before_update`, or its equivalents: Uncloud's `x-pre_deploy` and Compose's `pre_start`."""
     own, other = child_mapping(child_mapping(keys, "x-swarmpy"), "before_update"), child_mapping(keys, "x-pre_deploy")
     if own and other:
         diagnostics.error(keys["x-pre_deploy"], f"{path}.x-pre_deploy", "repeats x-swarmpy.before_update: remove one")
+    step = diagnostics.read(keys, "pre_start", path, _only_step)
     if not own and not other:
-        return None
+        return _parse_pre_start(step, path, source_keys, diagnostics) if step else None
     key = source_keys["release.before_update"] = "x-swarmpy.before_update" if own else "x-pre_deploy"
+    if step:
+        diagnostics.error(keys["pre_start"], f"{path}.pre_start", f"repeats {key}: remove one")
     source_keys["release.before_update.timeout_s"] = f"{key}.timeout"
     return replace_fields(
         UpdateHook(),
         command=diagnostics.read(own or other, "command", f"{path}.{key}", values.command),
         timeout_s=diagnostics.read(own or other, "timeout", f"{path}.{key}", values.duration_s),
     )
+
+
+def _only_step(node: YamlNode) -> dict[str, YamlNode] | None:
+    steps = node.items
+    if not all(isinstance(step.value, dict) and step.value for step in steps):
+        raise invalid("must be a list of steps, such as `- command: ./migrate`")
+    if len(steps) > 1:
+        raise invalid(f"only one step is supported: join the commands with `sh -c`, or {_USE_A_JOB}")
+    return steps[0].mapping if steps else None
+
+
+def _parse_pre_start(
+    step: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
+) -> UpdateHook:
+    key = source_keys["release.before_update"] = "pre_start[0]"
+    path = f"{path}.{key}"
+    for name, node in step.items():
+        is_off = name == "per_replica" and not diagnostics.read(step, name, path, values.boolean)
+        if name != "command" and not name.startswith("x-") and not is_off:
+            message = (
+                f"is not supported: the command runs once, with the service's settings; remove it, or {_USE_A_JOB}"
+            )
+            diagnostics.error(node, f"{path}.{name}", message)
+    return replace_fields(UpdateHook(), command=diagnostics.read(step, "command", path, values.command))
 
 
 def parse_autoscaling(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnostics) -> AutoscalingPolicy | None:
