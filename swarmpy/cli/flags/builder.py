@@ -8,6 +8,6 @@ import click
 
 builder_option: Final = click.option(
     "--builder",
-    type=click.Choice(["docker", "buildah"]),
+    type=click.Choice(["docker", "buildah", "podman"]),
     help="The program that builds and stores images here (default: $SWARMPY_BUILDER, or the first that works).",
 )

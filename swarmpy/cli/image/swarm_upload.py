@@ -30,6 +30,7 @@ from swarmpy.shipping.docker import DockerBuilder
 from swarmpy.shipping.images import ImageDocuments, PackedImage, assemble
 from swarmpy.shipping.layers import PackedLayer
 from swarmpy.shipping.platforms import node_platforms
+from swarmpy.shipping.podman import PodmanBuilder
 from swarmpy.stack.convert import check_stack_name
 from swarmpy.units import human_bytes
 
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
 BUILDER_ENV_VAR: Final = "SWARMPY_BUILDER"
 SLOW_EXPORT_S: Final = 3.0
 """How long an export may take before a message explains the wait."""
-_BUILDERS: Final = ("docker", "buildah")
+_BUILDERS: Final = ("docker", "buildah", "podman")
 _PROBE_TIMEOUT_S: Final = 30.0
 _ARCHIVE_SUFFIXES: Final = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2")
 
@@ -76,7 +77,7 @@ async def choose_builder(session: Session, client: Client, choice: str | None, o
         except SwarmError as error:
             problems.append(f"\n  {name}: {error.message}")
     raise precondition(
-        "this machine cannot build images: install and start Docker with its buildx plugin, or install buildah"
+        "this machine cannot build images: install and start Podman or Docker with buildx, or install buildah"
         + "".join(problems)
     )
 
@@ -96,18 +97,20 @@ async def _open_builder(session: Session, client: Client, name: str, on_output: 
     if name == "buildah":
         node = client if session.remote_context() is None else None
         return BuildahBuilder(Buildah(session.environ, on_output), node, partial(auth_for, session, needed=False))
-    docker = Program(path, session.environ, on_output)
+    program = Program(path, session.environ, on_output)
     try:
         async with asyncio.timeout(_PROBE_TIMEOUT_S):
-            await docker.capture("version", "--format={{.Server.Version}}")
+            version = await program.capture("version")  # it fails if the server does not respond
     except TimeoutError:
         raise precondition(f"its daemon did not respond within {_PROBE_TIMEOUT_S:g} s") from None
+    if name == "podman" or version.split()[:2] == ["Client:", "Podman"]:  # it is often installed as `docker`
+        return PodmanBuilder(program)
     if on_output is not None:
         try:
-            await docker.capture("buildx", "version")
+            await program.capture("buildx", "version")
         except SwarmError as error:
             raise precondition("it has no buildx plugin") from error
-    return DockerBuilder(docker)
+    return DockerBuilder(program)
 
 
 @contextlib.contextmanager
