@@ -18,7 +18,7 @@ from swarmpy.registry.auth import CachedAuthorization, Endpoint, RegistryAuthent
 from swarmpy.registry.blobs import read_blob
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
 from swarmpy.registry.endpoints import EndpointSelector
-from swarmpy.registry.errors import RegistryError, digest_mismatch_error
+from swarmpy.registry.errors import DENIED_CODES, RegistryError, digest_mismatch_error
 from swarmpy.registry.manifests import ACCEPT, MAX_MANIFEST_BYTES, Descriptor, digest_of, media_type_of
 from swarmpy.registry.reference import Reference, is_digest
 from swarmpy.registry.response import BufferedRegistryResponse, StreamingRegistryResponse, host_of, origin
@@ -52,7 +52,10 @@ class RegistryClient:
         clock, settings = clock or SystemClock(), settings or RegistrySettings()
         self.transport = Transport(settings, clock, rng or random.Random(), retry_policy, on_retry)
         self.endpoints = EndpointSelector(settings, self.transport)
-        self._authenticator = RegistryAuthenticator(self.transport, keychain or FixedKeychain(), clock)
+        self._keychain = keychain or FixedKeychain()
+        self._authenticator = RegistryAuthenticator(self.transport, self._keychain, clock)
+        self._anonymous = RegistryAuthenticator(self.transport, FixedKeychain(), clock)
+        self._anonymous_scopes: set[tuple[Endpoint, tuple[str, ...]]] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -108,12 +111,12 @@ class RegistryClient:
             found, _ = await self._read_manifest(endpoint, name, what)
             return found
 
-        return await self._try_endpoints(name.domain, fetch)
+        return await self._try_endpoints(name, fetch)
 
     async def manifest(self, name: Reference) -> tuple[Descriptor, bytes]:
         """Return a name's manifest or index, verified against the digest if the name has one."""
         what = f"the manifest of {name.familiar()}"
-        return await self._try_endpoints(name.domain, lambda endpoint: self._read_manifest(endpoint, name, what))
+        return await self._try_endpoints(name, lambda endpoint: self._read_manifest(endpoint, name, what))
 
     def blob(
         self, name: Reference, wanted: Descriptor, offset: int = 0, *, verify: bool = True
@@ -191,15 +194,16 @@ class RegistryClient:
         `deadline_s` applies to each response.
         """
         scopes = (repository_scope(repository, actions), *more_scopes)
+        authenticator = self._authenticator_for(endpoint, scopes)
 
         async def attempt() -> BufferedRegistryResponse:
-            grant = await self._authenticator.preemptive_grant(endpoint, scopes)
+            grant = await authenticator.preemptive_grant(endpoint, scopes)
             for _ in range(2):
                 request = self.build_request(endpoint, method, path, what, grant, headers, body)
                 response = await self.transport.call(request, limit_bytes=limit_bytes, deadline_s=deadline_s)
                 if (
                     response.status != 401
-                    or (fresh := await self._authenticator.handle_challenge(endpoint, scopes, response, grant)) is None
+                    or (fresh := await authenticator.handle_challenge(endpoint, scopes, response, grant)) is None
                 ):
                     break
                 grant = fresh
@@ -225,7 +229,8 @@ class RegistryClient:
     ) -> AsyncIterator[StreamingRegistryResponse]:
         """Yield a response with its body unread. The request is only repeated to authenticate after a 401."""
         scopes = (repository_scope(repository),)
-        grant = await self._authenticator.preemptive_grant(endpoint, scopes)
+        authenticator = self._authenticator_for(endpoint, scopes)
+        grant = await authenticator.preemptive_grant(endpoint, scopes)
         for final in (False, True):
             request = self.build_request(endpoint, method, path, what, grant, headers)
             async with self.transport.open(request, within_s=self.transport.retry_policy.answer_s) as reply:
@@ -235,7 +240,7 @@ class RegistryClient:
                 response = await reply.read_all(MAX_ERROR_BYTES)
             fresh = None
             if response.status == 401 and not final:
-                fresh = await self._authenticator.handle_challenge(endpoint, scopes, response, grant)
+                fresh = await authenticator.handle_challenge(endpoint, scopes, response, grant)
             if fresh is None:
                 raise self.transport.response_error(
                     response, request, authenticated=bool(grant and grant.authenticated)
@@ -281,15 +286,34 @@ class RegistryClient:
         kind = media_type_of(raw, response.headers.get("content-type", ""), what)
         return Descriptor(kind, digest, len(raw)), raw
 
-    async def _try_endpoints(self, domain: str, fetch: Callable[[Endpoint], Awaitable[Result]]) -> Result:
-        """Call `fetch` on each mirror and then on the registry itself, and return the first success."""
-        for endpoint in self.endpoints.mirrors(domain):
+    async def _try_endpoints(self, name: Reference, fetch: Callable[[Endpoint], Awaitable[Result]]) -> Result:
+        """Call `fetch` on each mirror and on the registry, if need be anonymously, and return the first success."""
+        for endpoint in self.endpoints.mirrors(name.domain):
             try:
                 return await fetch(endpoint)
             except SwarmError as error:
                 # Fall back to the registry itself, whose error is the one to report.
                 self.endpoints.record_failure(endpoint, error)
-        return await fetch(await self.endpoints.upstream(domain))
+        upstream = await self.endpoints.upstream(name.domain)
+        try:
+            return await fetch(upstream)
+        except RegistryError as error:
+            if error.code not in DENIED_CODES or await self._keychain.get(upstream.registry) is None:
+                raise
+            rejection = error
+        # Registries refuse an expired login even for a public image. If it is one, its blobs need no login either.
+        key = (upstream, (repository_scope(name.path),))
+        self._anonymous_scopes.add(key)
+        try:
+            return await fetch(upstream)
+        except RegistryError as error:
+            self._anonymous_scopes.discard(key)
+            if error.retryable:
+                raise
+            raise rejection from error
+
+    def _authenticator_for(self, endpoint: Endpoint, scopes: tuple[str, ...]) -> RegistryAuthenticator:
+        return self._anonymous if (endpoint, scopes) in self._anonymous_scopes else self._authenticator
 
 
 class _TagList(msgspec.Struct, frozen=True):

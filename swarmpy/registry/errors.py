@@ -10,6 +10,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing import lenient_json
 
 TOO_MANY_REQUESTS: Final = 429
+DENIED_CODES: Final = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
+PRIVATE_IMAGE_CODES: Final = (*DENIED_CODES, Code.NOT_FOUND)
+"""The errors of an anonymous request for a private image. Some registries hide that it exists."""
 MAX_RETRY_AFTER_S: Final = 60.0
 """The longest Retry-After that is honored. For a longer one, the error is raised to the caller."""
 
@@ -85,10 +88,10 @@ def status_error(
         return RegistryError(Code.NOT_FOUND, message, status=status)
     if status == TOO_MANY_REQUESTS:
         pause = f"; retry after {wait_s:g} s" if wait_s is not None else ""
-        message = (
-            f"{host} rate-limited the request for {what} (too many requests){detail}{pause}: wait, or log in for a "
-            "higher limit"
-        )
+        fix = "log in for a higher limit and, for a service, deploy with `--with-registry-auth`"
+        if authenticated:
+            fix = "use an account with a higher limit"
+        message = f"{host} rate-limited the request for {what} (too many requests){detail}{pause}: wait, or {fix}"
         return RegistryError(Code.RESOURCE_EXHAUSTED, message, status=status, again=True, retry_after_s=wait_s)
     if status >= 500 or status == 408:
         message = f"{host} cannot serve {what} right now: HTTP status {status}{detail}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import weakref
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
@@ -27,6 +27,7 @@ from swarmpy.worker.image.fetch import ImageSource, PullSource
 from swarmpy.worker.image.local import LocalImages
 from swarmpy.worker.image.peers import ImagePeers
 from swarmpy.worker.image.pull import Puller, PullJob
+from swarmpy.worker.image.rate_limits import RateLimitBackoff
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import (
     ROOT_LABEL,
@@ -101,6 +102,7 @@ class ImageStore:
             max_concurrent=settings.layers_at_once,
             holds=self._holds,
         )
+        self._backoff = RateLimitBackoff(clock)
         self._pulls: SingleFlight[Image] = SingleFlight()
         self._lookups: SingleFlight[Image | None] = SingleFlight(share_failures=False)
         # Pulls of one name share a lease, so those with different credentials or platforms are serialized.
@@ -270,7 +272,8 @@ class ImageStore:
         async with opened as registry:
             source = PullSource(registry, requested)
             job = PullJob(source, record, wanted, self._notify_watchers, request.for_service, private_to)
-            return await self._puller.pull(job)
+            with self._backoff.attempt(record, request.auth) if request.for_service else nullcontext():
+                return await self._puller.pull(job)
 
     def _notify_watchers(self, event: PullEvent) -> None:
         for watch in tuple(self._watchers.get(event.reference, ())):

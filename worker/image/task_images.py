@@ -11,6 +11,7 @@ from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.credentials import Credentials
+from swarmpy.registry.errors import DENIED_CODES, RegistryError
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.image.access import ANY_USER, ImageUser, is_allowed
@@ -78,8 +79,8 @@ class TaskImageProvider:
             if user.is_restricted:
                 key = (version_id, image.digest)
                 await self._checks.run(key, lambda: self._check_access(name, image, auth, user.stack))
-        except SwarmError as error:
-            if not version_id or error.code is not Code.UNAUTHENTICATED:
+        except RegistryError as error:
+            if not version_id or error.code not in DENIED_CODES:
                 raise
             # A login alone changes nothing on the nodes.
             raise SwarmError(error.code, f"{error.message}, then deploy with `--with-registry-auth`") from error

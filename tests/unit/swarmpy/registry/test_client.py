@@ -392,3 +392,28 @@ async def test_a_registry_token_is_sent_without_asking_the_token_server() -> Non
                 with pytest.raises(SwarmError, match=message):
                     await asker.resolve(name_of(registry))
         assert registry.requests_of_kind("token") == []
+
+
+@pytest.mark.parametrize(
+    "expired", [Credentials("anna", "old"), Credentials(identity_token="old"), Credentials(registry_token="old")]
+)
+async def test_a_rejected_login_falls_back_to_anonymous_pulls(expired: Credentials) -> None:
+    async with ScriptedRegistry("bearer") as registry, client({registry.host: expired}) as asker:
+        registry.add("library/web", "1", image())
+        registry.blobs[LAYER.digest] = DATA
+        with pytest.raises(SwarmError, match="rejected the"):
+            await asker.resolve(name_of(registry))
+        registry.public = True
+        assert (await asker.manifest(name_of(registry)))[0].digest == image().digest
+        registry.requests.clear()
+        assert await asker.blob_bytes(name_of(registry), LAYER) == DATA
+        assert registry.requests_of_kind("token") == []
+
+
+async def test_a_login_is_used_again_after_anonymous_access_has_failed() -> None:
+    async with ScriptedRegistry("bearer") as registry, client({registry.host: ANNA}) as asker:
+        registry.add("library/web", "1", image())
+        registry.fail("token", Status(403))
+        with pytest.raises(SwarmError, match="rejected the"):
+            await asker.resolve(name_of(registry))
+        assert (await asker.resolve(name_of(registry))).digest == image().digest

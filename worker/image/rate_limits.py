@@ -1,0 +1,48 @@
+"""Backoff for the pulls that a registry has rate-limited. It outlasts a task, whose successor would start over."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.registry.credentials import Credentials
+from swarmpy.registry.errors import TOO_MANY_REQUESTS, RegistryError
+
+FIRST_PAUSE_S: Final = 15.0
+MAX_PAUSE_S: Final = 300.0
+MAX_PAUSES: Final = 1024
+
+
+class _PullPause(NamedTuple):
+    until_s: float
+    length_s: float
+    message: str
+
+
+class RateLimitBackoff:
+    """Pauses each image and login on its own: a mirror may have another image, and a new login has its own limit."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._pauses: dict[tuple[str, int], _PullPause] = {}
+
+    @contextmanager
+    def attempt(self, image: str, auth: Credentials | None) -> Iterator[None]:
+        """Run a pull in the block or, during a pause, raise the registry's last error again."""
+        key = (image, hash(auth))  # a worker keeps no credentials
+        last = self._pauses.get(key)
+        if last is not None and self._clock.monotonic() < last.until_s:
+            raise SwarmError(Code.RESOURCE_EXHAUSTED, last.message, retryable=True)
+        try:
+            yield
+        except RegistryError as error:
+            if error.status == TOO_MANY_REQUESTS:
+                length_s = min(max(2 * last.length_s if last else FIRST_PAUSE_S, error.retry_after_s or 0), MAX_PAUSE_S)
+                self._pauses[key] = _PullPause(self._clock.monotonic() + length_s, length_s, error.message)
+                if len(self._pauses) > MAX_PAUSES:
+                    del self._pauses[next(iter(self._pauses))]
+            raise
+        self._pauses.pop(key, None)
