@@ -33,6 +33,7 @@ from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.delivery import AlertDelivery
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.alerts.loop import AlertLoop
+from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
@@ -179,6 +180,7 @@ class Manager:
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
         )
+        self._logins = RegistryLoginMonitor(self._store, clock, partial(find_denied_images, settings.state_dir))
         self._alerts, self._alert_delivery = self._create_alert_loops()
         self._broker = LogBroker(self._dispatcher, random_bytes)
         self._tunnels = TunnelRegistry(random_bytes)
@@ -216,10 +218,9 @@ class Manager:
     def _create_alert_loops(self) -> tuple[AlertLoop, AlertDelivery]:
         store, clock, failures = self._store, self._clock, self._loop_failures
         sources = (self._stats.reports, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
+        probes = (self._stats.peer_faults, self._stats.clock_offsets, self._logins.denied_pulls)
         return (
-            AlertLoop(
-                store, clock, self._random_bytes, *sources, failures, self._stats.peer_faults, self._stats.clock_offsets
-            ),
+            AlertLoop(store, clock, self._random_bytes, *sources, failures, *probes),
             AlertDelivery(store, clock, HttpWebhookSender(os.environ), self._raft.read_barrier, failures),
         )
 
@@ -395,6 +396,7 @@ class Manager:
                 AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
                 AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
                 # The servers hold on to these, so they are reused, and reset themselves when they stop.
+                AuxiliaryLoop.REGISTRY_LOGINS: lambda: self._logins,
                 AuxiliaryLoop.STATS: lambda: self._stats,
                 AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,
                 AuxiliaryLoop.RELEASE_ANALYSIS: lambda: self._analyzer,

@@ -26,6 +26,7 @@ from swarmpy.model.task import Task
 from swarmpy.model.upgrade import NodeUpgrade
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.reasons import COMMAND_REASONS, Reason
+from swarmpy.registry.reference import parse_reference
 from swarmpy.security.server_certificates import format_time
 from swarmpy.units import human_bytes
 
@@ -126,6 +127,15 @@ def for_firewall(node: Node) -> IssueAdvice:
     fix = f"as root on {node.name}, make that change, and save it in the firewall's configuration"
     return IssueAdvice(
         _quote("; ".join(node.description.firewall_problems)), f"{fix}; `swarmpy info` there shows it too"
+    )
+
+
+def for_rejected_login(service: Service) -> IssueAdvice:
+    registry = parse_reference(service.spec.task.container.image).domain
+    return IssueAdvice(
+        f"{registry} rejects the stored login, so tasks cannot start on a node that lacks the image",
+        f"run `swarmpy login {registry}`, ideally with a token that lasts, and then "
+        f"`swarmpy service update --with-registry-auth {service.name}`",
     )
 
 

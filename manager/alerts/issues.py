@@ -101,6 +101,7 @@ def find_issues(
     loop_failures: LoopFailures | None = None,
     peer_faults: Mapping[str, FaultReport] | None = None,
     clock_offsets: Mapping[str, float] | None = None,
+    denied_pulls: Mapping[str, bool | None] | None = None,
 ) -> DetectedIssues:
     """Return the cluster's issues, in one pass over its nodes, services and tasks.
 
@@ -112,6 +113,7 @@ def find_issues(
         loop_failures: the state of this manager's auxiliary loops.
         peer_faults: the broken paths that each node has reported, by node id.
         clock_offsets: how many seconds each node's clock is ahead of this one, by node id.
+        denied_pulls: whether a stored login fails to pull the image, by service id; None until that is known.
     """
     loops = loop_failures or {}
     findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
@@ -136,6 +138,7 @@ def find_issues(
             continue
         _record(findings, "service", service, _check_data(view, service, now))
         _record(findings, "service", service, _check_awaited_loop(service, loops))
+        _record(findings, "service", service, _check_login(service, denied_pulls or {}))
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(certificates, service, has_edge, now))
         if service.spec.mode.kind.is_job:
@@ -364,6 +367,15 @@ def _check_awaited_loop(service: Service, failures: LoopFailures) -> _Checks:
             found = advice.IssueAdvice(cause, "have an admin run `swarmpy alert issues`, which reports that loop")
             yield _IssueDetails(Condition.CONTROL_LOOP_AWAITED, Severity.WARNING, summary, found, failure.since)
             return
+
+
+def _check_login(service: Service, denied_pulls: Mapping[str, bool | None]) -> _Checks:
+    is_denied = denied_pulls.get(service.id, False)
+    if is_denied is None:
+        yield Condition.REGISTRY_LOGIN_REJECTED
+    elif is_denied:
+        summary, found = "has a registry login that no longer works", advice.for_rejected_login(service)
+        yield _IssueDetails(Condition.REGISTRY_LOGIN_REJECTED, Severity.WARNING, summary, found)
 
 
 def _check_routes(certificates: HostCertificates, service: Service, has_edge: bool, now: float) -> _Checks:

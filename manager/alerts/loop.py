@@ -34,7 +34,8 @@ class AlertLoop:
     """The control loop that starts and ends alerts. It is idle without receivers and mutes, and can be run again.
 
     Args:
-        reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets: see `find_issues`.
+        reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets, denied_pulls: see
+            `find_issues`.
     """
 
     def __init__(
@@ -48,10 +49,12 @@ class AlertLoop:
         loop_failures: LoopFailures,
         peer_faults: Callable[[], Mapping[str, FaultReport]],
         clock_offsets: Callable[[], Mapping[str, float]],
+        denied_pulls: Callable[[], Mapping[str, bool | None]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._reports, self._route_problems, self._silent_nodes = reports, route_problems, silent_nodes
         self._loop_failures, self._peer_faults, self._clock_offsets = loop_failures, peer_faults, clock_offsets
+        self._denied_pulls = denied_pulls
 
     def list_issues(self) -> list[ClusterIssue]:
         """Return the current issues. If finding them is what makes this loop fail, return those of failing loops."""
@@ -81,7 +84,9 @@ class AlertLoop:
     def _find_issues(self) -> DetectedIssues:
         view, now = self._store.view(), self._clock.now()
         sources = (self._route_problems(), self._silent_nodes(), self._loop_failures, self._peer_faults())
-        return self._with_mutes(find_issues(view, self._reports(), now, *sources, self._clock_offsets()))
+        return self._with_mutes(
+            find_issues(view, self._reports(), now, *sources, self._clock_offsets(), self._denied_pulls())
+        )
 
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
         return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))

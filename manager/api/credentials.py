@@ -36,15 +36,20 @@ def check_credentials(view: StoreView, spec: ServiceSpec, auth: RegistryAuth | N
 
 def inherited_credentials(view: StoreView, service_id: str, spec: ServiceSpec) -> RegistryAuth | None:
     """Return the service's latest credentials for its image's registry, for an update that supplies none."""
-    registry = _registry_of(spec.task)
+    return stored_credentials(view, service_id).get(_registry_of(spec.task))
+
+
+def stored_credentials(view: StoreView, service_id: str) -> dict[str, RegistryAuth]:
+    """Return the service's latest credentials for each registry."""
     versions: list[ServiceVersion | HistoryEntry] = [
         *view.find(SERVICE_VERSIONS, "service_id", service_id),
         *view.find(SERVICE_HISTORY, "service_id", service_id),
     ]
+    found: dict[str, RegistryAuth] = {}
     for version in sorted(versions, key=lambda v: v.number, reverse=True):
-        if version.pull_auth is not None and version.pull_auth.registry == registry:
-            return version.pull_auth
-    return None
+        if version.pull_auth is not None:
+            found.setdefault(version.pull_auth.registry, version.pull_auth)
+    return found
 
 
 def update_credentials(tx: Transaction, service_id: str, auth: RegistryAuth) -> None:

@@ -16,7 +16,12 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.backup_checks import check_backups
 from swarmpy.manager.api.cluster import require_spec_features
-from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
+from swarmpy.manager.api.credentials import (
+    check_credentials,
+    inherited_credentials,
+    stored_credentials,
+    update_credentials,
+)
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
@@ -441,6 +446,7 @@ def service_status(view: StoreView, service: Service) -> pb.ServiceStatus:
         ready=counts.ready,
         completed=counts.completed,
         restarts=count_restarts(tasks),
+        login_registries=sorted(stored_credentials(view, service.id)),
     )
 
 

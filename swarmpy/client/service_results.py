@@ -12,7 +12,7 @@ class ServiceStatus(Model, frozen=True):
     """A service's desired, running and ready task counts.
 
     `completed` counts the tasks of a job's latest run, and `restarts` the restarts of its replicas since they got their
-    current version.
+    current version. `login_registries` are the registries for which credentials are stored with it.
     """
 
     desired: int = 0
@@ -20,6 +20,7 @@ class ServiceStatus(Model, frozen=True):
     ready: int = 0
     completed: int = 0
     restarts: int = 0
+    login_registries: tuple[str, ...] = ()
 
 
 class ListedService(Model, frozen=True):

@@ -518,4 +518,5 @@ def _to_service_status(message: pb.ServiceStatus) -> ServiceStatus:
         ready=message.ready,
         completed=message.completed,
         restarts=message.restarts,
+        login_registries=tuple(message.login_registries),
     )

@@ -217,6 +217,9 @@ MANAGED_FIREWALLS: Final = 9
 FORMER_HOSTNAMES: Final = 9
 """Minimum feature level for recording the hostnames that a node has had."""
 
+LOGIN_REGISTRIES: Final = 10
+"""Minimum feature level at which every manager reports the registries for which a service has credentials."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

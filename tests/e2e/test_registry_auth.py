@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from base64 import b64encode
@@ -41,10 +42,11 @@ class User:
     def __init__(self, node: Node, config: Path) -> None:
         self._node, self._config = node, config
 
-    async def __call__(self, *words: str, stdin: str = "") -> str:
-        """Return all that a command that went well has printed."""
+    async def __call__(self, *words: str, stdin: str = "", status: int = 0) -> str:
+        """Return all that a command has printed."""
         environ = {"DOCKER_CONFIG": str(self._config)}
-        done = await self._node.cli(*words, stdin=stdin.encode(), environ=environ)
+        done = await self._node.cli(*words, stdin=stdin.encode(), environ=environ, check=False)
+        assert done.status == status, done.out + done.err
         return done.out + done.err
 
     async def image(self) -> str:
@@ -65,13 +67,14 @@ async def test_nodes_pull_with_the_credentials_of_the_user(tmp_path: Path) -> No
             assert "swarmpy login" in refused.error
 
             await user("login", "-u", USER.username, "--password-stdin", registry.host, stdin=f"{USER.password}\n")
+            await _check_unsent_login(user, name, tmp_path / "compose.yaml")
             await user("service", "update", "-d", "--with-registry-auth", "web")
             first = await swarm.running("web", 2)
             assert len({task.node_id for task in first}) == 2
             assert await user.image() == name
 
             # From here on by digest: a tag that moves is followed when the image is named again.
-            await user("service", "update", "-d", "--image", name, "web")
+            assert "login" not in await user("service", "update", "-d", "--resolve-image=always", "web")
             await swarm.wait_for_update("web")
             pinned = await user.image()
             assert pinned.startswith(f"{name}@sha256:")
@@ -94,6 +97,16 @@ async def test_nodes_pull_with_the_credentials_of_the_user(tmp_path: Path) -> No
             left = [path for node in swarm.nodes for path in _with(node.state_dir, USER.username.encode())]
             assert left == []
             await swarm.remove("web")
+
+
+async def _check_unsent_login(user: User, image: str, file: Path) -> None:
+    advice = "the nodes do not get yours: add `--with-registry-auth`"
+    await asyncio.to_thread(file.write_text, f"services: {{app: {{image: '{image}', network_mode: none}}}}")
+    assert advice in await user("service", "create", "-d", image, status=1)
+    assert advice in await user("stack", "deploy", "-c", str(file), "shop", status=1)
+    assert advice not in await user("stack", "plan", "-c", str(file), "shop", status=2)
+    await user("service", "create", "-d", "--name=mirrored", "--replicas=0", "--resolve-image=never", image)
+    assert advice in await user("service", "update", "-d", "--resolve-image=always", "mirrored")
 
 
 async def _rejected(swarm: Swarm, service: str = "web") -> Task | None:

@@ -1526,6 +1526,7 @@ class ServiceStatus(_message.Message):
     READY_FIELD_NUMBER: _builtins.int
     COMPLETED_FIELD_NUMBER: _builtins.int
     RESTARTS_FIELD_NUMBER: _builtins.int
+    LOGIN_REGISTRIES_FIELD_NUMBER: _builtins.int
     desired: _builtins.int
     running: _builtins.int
     ready: _builtins.int
@@ -1533,6 +1534,10 @@ class ServiceStatus(_message.Message):
     """of a job's last run"""
     restarts: _builtins.int
     """since the replicas got their current version"""
+    @_builtins.property
+    def login_registries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """those for which credentials are stored"""
+
     def __init__(
         self,
         *,
@@ -1541,10 +1546,11 @@ class ServiceStatus(_message.Message):
         ready: _builtins.int = ...,
         completed: _builtins.int = ...,
         restarts: _builtins.int = ...,
+        login_registries: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed", b"completed", "desired", b"desired", "ready", b"ready", "restarts", b"restarts", "running", b"running"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed", b"completed", "desired", b"desired", "login_registries", b"login_registries", "ready", b"ready", "restarts", b"restarts", "running", b"running"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

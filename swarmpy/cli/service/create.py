@@ -16,6 +16,7 @@ from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver,
 from swarmpy.cli.service.spec_builder import build_spec
 from swarmpy.cli.service.wait import submit_change
 from swarmpy.cli.session import Session
+from swarmpy.errors import precondition
 from swarmpy.model.states import Runtime
 
 if TYPE_CHECKING:
@@ -50,6 +51,8 @@ def create(session: Session, /, arguments: tuple[str, ...], **values: Any) -> No
 
     async def call(client: Client) -> ServiceWriteResult:
         resolver = ServiceImageResolver(session, client, policy, with_auth=flags.enabled("with-registry-auth"))
+        if refusal := await resolver.check_login(spec, None):
+            raise precondition(refusal)
         return await client.services.create(await resolver.resolve(spec), auth=await resolver.credentials(spec))
 
     submit_change(

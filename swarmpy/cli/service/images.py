@@ -14,6 +14,7 @@ import msgspec
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.model import features
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.swarm_image import is_swarm_image
@@ -62,7 +63,7 @@ class ServiceImageResolver:
         self._policy = policy
         self._with_auth = with_auth
         self._uploads: dict[str, str] = {}
-        self._lookups: dict[str, str | SwarmError] = {}
+        self._lookups: dict[tuple[str, bool], str | SwarmError] = {}
 
     async def resolve(self, spec: ServiceSpec, before: ServiceSpec | None = None) -> ServiceSpec:
         """Return the spec with its image pinned to a digest, if the policy requires it.
@@ -92,6 +93,51 @@ class ServiceImageResolver:
             return None
         found = await self._cached_query(image)
         return found if isinstance(found, SwarmError) else None
+
+    async def check_login(self, spec: ServiceSpec, before: ServiceSpec | None) -> str:
+        """Return an error message if only the user's login can pull the image, and the nodes would have none.
+
+        It only warns if the tasks may start anyway: a node has the image, or the service already uses its repository,
+        perhaps through a mirror that the lookup does not know.
+        """
+        image = spec.task.container.image
+        if self._with_auth or not image or is_swarm_image(image) or not self._needs_lookup(image, before):
+            return ""
+        from swarmpy.cli.service.node_images import may_be_on_a_node
+        from swarmpy.registry.reference import parse_reference
+
+        pinned = await self._resolve_if_private(image)
+        if not pinned:
+            return ""
+        name, uses_repository = parse_reference(pinned), False
+        if before is not None and before.task.container.image:
+            if await self._may_have_login(before.name, name.domain):
+                return ""
+            old = parse_reference(before.task.container.image)
+            uses_repository = (old.domain, old.path) == (name.domain, name.path)
+        problem = f"{without_digest(image)} needs a login, and the nodes do not get yours: add `--with-registry-auth`"
+        if uses_repository or await may_be_on_a_node(self._client, pinned, if_forbidden=False):
+            self._session.warn_once(f"Warning: {problem}")
+            return ""
+        return f"{problem}; if they can pull it without one, add `--resolve-image never`"
+
+    async def _resolve_if_private(self, image: str) -> str:
+        """Return the pinned image if the user's login can read it and an anonymous client cannot; otherwise ""."""
+        from swarmpy.cli.image.credentials import auth_for
+        from swarmpy.registry.errors import PRIVATE_IMAGE_CODES
+
+        if await auth_for(self._session, image, needed=False) is None:
+            return ""
+        pinned = await self._cached_query(image)
+        if isinstance(pinned, SwarmError):
+            return ""
+        anonymous = await self._cached_query(image, anonymous=True)
+        return pinned if isinstance(anonymous, SwarmError) and anonymous.code in PRIVATE_IMAGE_CODES else ""
+
+    async def _may_have_login(self, service: str, registry: str) -> bool:
+        if registry in (await self._client.services.get(service)).status.login_registries:
+            return True
+        return (await self._client.cluster.get()).cluster.feature_level < features.LOGIN_REGISTRIES
 
     def without_lookups(self) -> ServiceImageResolver:
         """Return a resolver that never queries a registry, and so keeps the digests of deployed images."""
@@ -170,22 +216,23 @@ class ServiceImageResolver:
         )
         return ""
 
-    async def _cached_query(self, tag: str) -> str | SwarmError:
-        if tag in self._lookups:
-            return self._lookups[tag]
+    async def _cached_query(self, tag: str, *, anonymous: bool = False) -> str | SwarmError:
+        key = (tag, anonymous)
+        if key in self._lookups:
+            return self._lookups[key]
         import asyncio
 
         from swarmpy.cli.image.credentials import auth_for
 
-        auth = await auth_for(self._session, tag, needed=self._with_auth)
+        auth = None if anonymous else await auth_for(self._session, tag, needed=self._with_auth)
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                self._lookups[tag] = await self._query_registry(tag, auth)
+                self._lookups[key] = await self._query_registry(tag, auth)
         except SwarmError as error:
-            self._lookups[tag] = error
+            self._lookups[key] = error
         except TimeoutError:
-            self._lookups[tag] = SwarmError(Code.DEADLINE_EXCEEDED, _NO_RESPONSE)
-        return self._lookups[tag]
+            self._lookups[key] = SwarmError(Code.DEADLINE_EXCEEDED, _NO_RESPONSE)
+        return self._lookups[key]
 
     async def _query_registry(self, tag: str, auth: RegistryAuth | None) -> str:
         """Have the node resolve a tag or, since users may not make it connect to a host, do so from this machine."""

@@ -15,6 +15,7 @@ from swarmpy.cli.service.policy_flags import settle_replicas
 from swarmpy.cli.service.spec_builder import NON_SPEC_FLAGS, update_spec
 from swarmpy.cli.service.wait import print_if_unchanged, submit_change
 from swarmpy.cli.session import Session
+from swarmpy.errors import precondition
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
@@ -43,6 +44,8 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
             networks = {network.id: network.name for network in await client.networks.list()}
         spec = settle_replicas(service, update_spec(service.spec, flags, session.environ, networks), flags)
         resolver = ServiceImageResolver(session, client, policy, with_auth=flags.enabled("with-registry-auth"))
+        if refusal := await resolver.check_login(spec, service.spec):
+            raise precondition(refusal)
         # Resolve --image even if the name is unchanged, so that users can pick up a tag that has moved.
         wanted = await (resolver.resolve(spec) if flags.any("image") else resolver.refresh(spec))
         auth = await resolver.credentials(wanted)

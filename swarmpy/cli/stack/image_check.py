@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from swarmpy.cli.service.node_images import may_be_on_a_node
 from swarmpy.errors import Code, Problem, SwarmError
-from swarmpy.model.access import Role, is_granted
-from swarmpy.model.node import Capability
 from swarmpy.parsing.images import without_digest
+from swarmpy.registry.errors import DENIED_CODES
 from swarmpy.stack.refusals import locate
 
 if TYPE_CHECKING:
@@ -19,19 +19,22 @@ if TYPE_CHECKING:
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.diagnostics import StackDiagnostic
 
-NODE_TIMEOUT_S: Final = 2.0
-MAX_ASKED_NODES: Final = 50
 MAX_LOOKUPS: Final = 8
 """The number of registry lookups that run at a time."""
-_DENIED: Final = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
 
 
 async def find_missing_images(
-    client: Client, desired: ConvertedStack, existing: Sequence[Service], resolver: ServiceImageResolver
+    client: Client,
+    desired: ConvertedStack,
+    existing: Sequence[Service],
+    resolver: ServiceImageResolver,
+    *,
+    is_plan: bool,
 ) -> list[StackDiagnostic]:
     """Look up the images, and return an error for each new one that no node could get.
 
     A lookup that fails for another reason is only a warning, later: the nodes may reach a registry that we cannot.
+    A plan does not check logins, since it cannot know whether the deploy will send them.
     """
     deployed = {one.name: one.spec for one in existing}
     in_use = {without_digest(spec.task.container.image) for spec in deployed.values()}
@@ -45,6 +48,9 @@ async def find_missing_images(
         services = [desired.services[number] for number in users[image]]
         async with limit:
             error = await resolver.look_up(services[0].spec, deployed.get(services[0].spec.name))
+            for one in () if is_plan else services:
+                if refusal := await resolver.check_login(one.spec, deployed.get(one.spec.name)):
+                    found.extend(locate(one, [Problem("task.container.image", refusal)]))
         has_build = any(one.short in buildable for one in services)
         if error is None or image in in_use or not await is_missing(client, image, error, has_build=has_build):
             return
@@ -63,29 +69,8 @@ async def is_missing(client: Client, image: str, error: SwarmError, *, has_build
     Docker Hub denies access to a repository that does not exist. That counts for a name without an owner, which cannot
     be private, and for an image that the file builds.
     """
-    if error.code is Code.NOT_FOUND or (error.code in _DENIED and has_build):
-        return not await _may_be_on_a_node(client, image, if_forbidden=False)
-    if error.code in _DENIED and "/" not in image:
-        return not await _may_be_on_a_node(client, image, if_forbidden=True)
+    if error.code is Code.NOT_FOUND or (error.code in DENIED_CODES and has_build):
+        return not await may_be_on_a_node(client, image, if_forbidden=False)
+    if error.code in DENIED_CODES and "/" not in image:
+        return not await may_be_on_a_node(client, image, if_forbidden=True)
     return error.code is Code.INVALID_ARGUMENT
-
-
-async def _may_be_on_a_node(client: Client, image: str, *, if_forbidden: bool) -> bool:
-    """Return False if every node says that it lacks an image, and `if_forbidden` for a user who may not ask them."""
-    if not client.has_node and not is_granted((await client.users.whoami()).grants, Role.ADMIN, ""):
-        return if_forbidden
-    nodes = [one for one in await client.nodes.list() if Capability.CONTAINER in one.description.capabilities]
-
-    async def may_have(node_id: str) -> bool:
-        try:
-            async with asyncio.timeout(NODE_TIMEOUT_S):
-                await client.on_node(node_id).images.get(image)
-        except SwarmError as error:
-            return error.code is not Code.NOT_FOUND
-        except TimeoutError:
-            return True
-        return True
-
-    if not 0 < len(nodes) <= MAX_ASKED_NODES:
-        return True
-    return any(await asyncio.gather(*(may_have(node.id) for node in nodes)))

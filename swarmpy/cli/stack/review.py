@@ -48,7 +48,8 @@ async def review_request(
     _mention_leftovers(session, request, existing)
     with unwrap_exception_group():
         async with asyncio.TaskGroup() as group:
-            lookups = group.create_task(find_missing_images(client, expected, existing, resolver))
+            is_plan = not request.images.upload
+            lookups = group.create_task(find_missing_images(client, expected, existing, resolver, is_plan=is_plan))
             offline = resolver.without_lookups()
             review = await review_stack(
                 session, client, request.name, expected, request.data, existing, offline, prune=request.prune
