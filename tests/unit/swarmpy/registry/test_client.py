@@ -387,11 +387,13 @@ async def test_a_registry_token_is_sent_without_asking_the_token_server() -> Non
         registry.requests.clear()
         async with client({registry.host: Credentials(registry_token=token)}) as asker:
             assert (await asker.resolve(name_of(registry))).digest == image().digest
+        assert registry.requests_of_kind("token") == []
         for wrong, message in (("expired", "rejected the credentials"), ("a\nb", "not printable")):
             async with client({registry.host: Credentials(registry_token=wrong)}) as asker:
                 with pytest.raises(SwarmError, match=message):
                     await asker.resolve(name_of(registry))
-        assert registry.requests_of_kind("token") == []
+        (anonymous_retry,) = registry.requests_of_kind("token")
+        assert "Authorization" not in anonymous_retry.headers
 
 
 @pytest.mark.parametrize(
