@@ -122,9 +122,7 @@ def find_issues(
         _record(findings, "node", node, _check_node(view, node, reports.get(node.id), now))
         if silent_nodes and node.id in silent_nodes and node.id not in down:
             _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
-    broken_pairs, undecided_pairs = pair_issues(view, peer_faults or {}, now)
-    findings.issues += broken_pairs
-    findings.undecided |= undecided_pairs
+    _record_pairs(findings, view, peer_faults or {}, now)
     _record_paused_upgrade(findings, view, view.get(UPGRADES, UPGRADE_ID))
     settings, certificates = edge_settings(view), HostCertificates(view)
     has_edge = any(node.id not in down and serves_routes(node, settings) for node in view.all(NODES))
@@ -199,6 +197,12 @@ def _record_outages(findings: DetectedIssues, view: StoreView, down: Mapping[str
         severity = Severity.CRITICAL if any(one.severity == Severity.CRITICAL for one in effects) else issue.severity
         findings.outages[issue.object_id] = services
         findings.issues[index] = with_services(replace(issue, severity=str(severity)), services)
+
+
+def _record_pairs(findings: DetectedIssues, view: StoreView, faults: Mapping[str, FaultReport], now: float) -> None:
+    broken_pairs, undecided_pairs = pair_issues(view, faults, now)
+    findings.issues += broken_pairs
+    findings.undecided |= undecided_pairs
 
 
 def _record_clocks(findings: DetectedIssues, view: StoreView, offsets_s: Mapping[str, float] | None) -> None:
