@@ -104,7 +104,10 @@ class OsDisk:
             self.sync_dir(path.parent)
 
     def list_dir(self, path: Path) -> Sequence[str]:
-        return sorted(p.name for p in path.iterdir()) if path.is_dir() else []
+        try:  # since Python 3.14, `is_dir` would take an unreadable log for a missing one
+            return sorted(p.name for p in path.iterdir())
+        except (FileNotFoundError, NotADirectoryError):
+            return []
 
     def create(self, path: Path) -> File:
         return OsFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600))
