@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -45,7 +46,11 @@ class Meter(Protocol):
 
 
 class MemoryMeter:
-    """Memory and swap together, without the caches that the kernel can reclaim."""
+    """Memory and swap together, without the caches that the kernel can reclaim.
+
+    The limit applies to resident memory, so that the tasks are swapped out and the node is not. If they exceed it all
+    the same, they cannot be swapped, or not fast enough, and free swap no longer counts as available.
+    """
 
     reason = Reason.OUT_OF_MEMORY
     tolerance = 16 << 20
@@ -53,29 +58,33 @@ class MemoryMeter:
     def __init__(self, cgroup: Path, proc: str = "/proc") -> None:
         self.cgroup, self._proc = cgroup, proc
         self._is_v2 = (cgroup / "memory.current").exists()
+        self._high_bytes: int | None = None
+        self._usable_swap_bytes = 0
 
     def read(self) -> Reading:
         if (memory := read_memory(self._proc)) is None:
             raise OSError(f"cannot read MemAvailable from {self._proc}/meminfo")
+        high_bytes = self._high_bytes
+        is_over_limit = high_bytes and _read_number(f"{self.cgroup}/memory.current") >= high_bytes + self.tolerance
+        self._usable_swap_bytes = 0 if is_over_limit else memory.free_swap_bytes
         # MemAvailable sets aside up to half of the page cache. That is part of the reserve, not additional to it.
-        available_bytes = max(memory.available_bytes, memory.page_cache_bytes)
-        return Reading(memory.total_bytes, available_bytes + memory.free_swap_bytes, self.used_by(self.cgroup))
+        available_bytes = max(memory.available_bytes, memory.page_cache_bytes) + self._usable_swap_bytes
+        return Reading(memory.total_bytes, available_bytes, self.used_by(self.cgroup))
 
     def default_reserve(self, total: int) -> int:
         """Return enough for the page cache of running programs, and for a login."""
         return min((128 << 20) + total // 100, total // 6, 512 << 20)
 
     def used_by(self, cgroup: Path) -> int:
-        stat = read_file(f"{cgroup}/memory.stat")
+        if self._is_v2:
+            return self._resident_bytes(cgroup) + _read_number(f"{cgroup}/memory.swap.current")
+        return _sum_values(read_file(f"{cgroup}/memory.stat"), b"total_rss ", b"total_shmem ", b"total_swap ")
 
-        def add(*keys: bytes) -> int:
-            return sum(find_value(stat, key) or 0 for key in keys)
-
-        if not self._is_v2:
-            return add(b"total_rss ", b"total_shmem ", b"total_swap ")
+    def _resident_bytes(self, cgroup: Path) -> int:
+        add = partial(_sum_values, read_file(f"{cgroup}/memory.stat"))
         in_kernel = add(b"kernel_stack ", b"pagetables ", b"sock ", b"slab_unreclaimable ")
         in_kernel = max(in_kernel, add(b"kernel ", b"sock ") - add(b"slab_reclaimable "))  # since Linux 5.18
-        return add(b"anon ", b"shmem ") + in_kernel + _read_number(f"{cgroup}/memory.swap.current")
+        return add(b"anon ", b"shmem ") + in_kernel
 
     def reserved_by(self, reservations: Resources) -> int:
         return reservations.memory_bytes
@@ -83,10 +92,15 @@ class MemoryMeter:
     def set_limit(self, limit: int | None) -> None:
         if not self._is_v2:
             return  # it has no limit that slows tasks down instead of killing the largest process
-        text = "max"
-        if limit is not None and limit - self.used_by(self.cgroup) < _MAX_BURST_BYTES:
-            text = str(max(limit - _read_number(f"{self.cgroup}/memory.swap.current"), self.tolerance))
-        (self.cgroup / "memory.high").write_text(text)
+        high_bytes = None
+        if limit is not None:
+            resident_bytes, used_bytes = self._resident_bytes(self.cgroup), self.used_by(self.cgroup)
+            growth_bytes = limit - used_bytes - self._usable_swap_bytes
+            if growth_bytes < _MAX_BURST_BYTES:
+                kept_bytes = min(resident_bytes + 2 * self.tolerance, self._high_bytes or limit)
+                high_bytes = max(resident_bytes + growth_bytes, kept_bytes)  # no other program squeezes the tasks out
+        (self.cgroup / "memory.high").write_text(str(high_bytes or "max"))
+        self._high_bytes = high_bytes
 
     def explain(self, used: int) -> str:
         return f"out of memory: evicted at {format_size(used)}, because its node ran out"
@@ -120,6 +134,10 @@ class ProcessMeter:
 
     def explain(self, used: int) -> str:
         return f"evicted with {used} processes and threads, because its node ran out of process IDs"
+
+
+def _sum_values(stat: bytes | None, *keys: bytes) -> int:
+    return sum(find_value(stat, key) or 0 for key in keys)
 
 
 def _read_number(path: str) -> int:

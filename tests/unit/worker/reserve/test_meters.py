@@ -25,10 +25,38 @@ def test_the_cache_of_zfs_is_available(tmp_path):
 
 
 def test_memory_is_limited_only_when_a_burst_could_exhaust_it(tmp_path):
-    meter = make_meter(MemoryMeter, tmp_path, {"meminfo": MEMINFO.replace("100 kB", "0 kB"), "memory.current": "0"})
+    meter = make_meter(MemoryMeter, tmp_path, {"memory.current": "0"})
     for limit, written in ((1 << 30, str(1 << 30)), (8 << 30, "max"), (None, "max")):
         meter.set_limit(limit)
         assert (tmp_path / "memory.high").read_text() == written
+
+
+def with_swap(directory):
+    """Return a meter for tasks that have 400 MiB in memory and 50 in swap, of which 500 are free."""
+    files = {
+        "meminfo": f"MemTotal: {1000 << 10} kB\nMemAvailable: {100 << 10} kB\nSwapFree: {500 << 10} kB\n",
+        "memory.stat": f"anon {400 << 20}\n",
+        "memory.current": str(400 << 20),
+        "memory.swap.current": str(50 << 20),
+    }
+    meter = make_meter(MemoryMeter, directory, files)
+    meter.read()
+    return meter
+
+
+def test_tasks_are_swapped_out_for_their_own_growth_but_not_for_other_programs(tmp_path):
+    meter = with_swap(tmp_path)
+    for limit_mib, high_mib in ((1050, 500), (600, 432)):
+        meter.set_limit(limit_mib << 20)
+        assert int((tmp_path / "memory.high").read_text()) == high_mib << 20
+
+
+def test_swap_is_not_available_to_tasks_that_cannot_be_swapped_out(tmp_path):
+    meter = with_swap(tmp_path)
+    meter.set_limit(1050 << 20)
+    assert meter.read().available == 600 << 20
+    (tmp_path / "memory.current").write_text(str(520 << 20))
+    assert meter.read().available == 100 << 20
 
 
 def test_process_ids_end_at_the_lower_of_the_kernels_limits(tmp_path):
