@@ -308,7 +308,7 @@ def _parse_reserve(memory: Mapping[str, object]) -> int | None:
     except SwarmError as error:
         raise invalid(f"[memory] reserve: {error.message}") from error
     total_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    if reserve_bytes and not _MIN_RESERVE_BYTES <= reserve_bytes < total_bytes:
+    if memory["reserve"] not in (0, "0") and not _MIN_RESERVE_BYTES <= reserve_bytes < total_bytes:
         allowed = f"at least {human_bytes(_MIN_RESERVE_BYTES)} and less than this machine's {human_bytes(total_bytes)}"
         raise invalid(f'[memory] reserve is {human_bytes(reserve_bytes)}: make it {allowed}, such as "256m", or "0"')
     return reserve_bytes

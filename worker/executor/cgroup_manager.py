@@ -139,6 +139,9 @@ class CgroupManager:
         """Kill all processes in the task's cgroups, without the help of another process. Raises OSError."""
         for group in self.task_directories(task_id):
             _kill(group)
+            if (group / "freezer.state").exists():  # in cgroup v1, a paused process survives until it is thawed
+                with contextlib.suppress(FileNotFoundError):
+                    (group / "freezer.state").write_text("THAWED")
 
     def oom_kills(self, task_id: str) -> int:
         """Return how many of the task's processes the OOM killer has killed; 0 if it has no memory cgroup."""

@@ -17,6 +17,7 @@ from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
 from swarmpy.linux.syscalls import lock_memory
 from swarmpy.model.mounts import writable_mounts
+from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.executor.cgroup_manager import CgroupManager, find_task_cgroup
@@ -35,7 +36,7 @@ _log = structlog.get_logger()
 
 
 class ReserveGuard:
-    """Keeps `amount` of one resource available to the node; with None, the meter's default."""
+    """Keeps `amount` of one resource available to the node; with None, the meter's default, and with 0, nothing."""
 
     def __init__(
         self, meter: Meter, amount: int | None, runner: TaskRunner, cgroups: CgroupManager, clock: Clock
@@ -45,9 +46,13 @@ class ReserveGuard:
         self._limit = 0
         self._has_new_limit = asyncio.Event()
         self._baselines: dict[tuple[str, int], int | None] = {}  # by task ID and run
+        self._evicted: set[tuple[str, int]] = set()  # one that cannot exit must not be chosen again
 
     async def run(self) -> None:
         """Run until cancelled. An eviction waits for no thread or process, since a shortage may stall them all."""
+        if self._amount == 0:
+            self._set_limit(None)  # a worker that was killed has left its limit
+            return
         await self._runner.recovered.wait()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._measure_baselines())
@@ -62,40 +67,49 @@ class ReserveGuard:
 
     async def _watch(self) -> None:
         reserve = Reserve(self._amount or self._meter.default_reserve(self._meter.read().total), self._meter.tolerance)
-        read_s = next_eviction_s = self._clock.monotonic()
-        self._limit = 0
+        read_s = release_deadline_s = self._clock.monotonic()
+        self._limit = used_when_limited = 0
+        victim: Candidate | None = None
         while True:
+            is_releasing = victim is not None and self._used_by(victim.task_id) >= self._meter.tolerance
             now_s, reading = self._clock.monotonic(), self._meter.read()
             if not reserve.observe(reading, now_s - read_s):
-                next_eviction_s = now_s
-            elif now_s >= next_eviction_s:
-                if victim := reserve.choose_victim(self._candidates(), reading.total):
-                    self._evict(victim)
-                    next_eviction_s = self._clock.monotonic() + RELEASE_TIMEOUT_S
-                else:
-                    reserve.accept(reading)
-            if abs(reserve.limit - self._limit) > self._meter.tolerance // 2:
-                self._limit = reserve.limit
+                victim = None
+            elif victim is None and (victim := reserve.choose_victim(self._candidates(), reading)):
+                self._evict(victim)
+                release_deadline_s = self._clock.monotonic() + RELEASE_TIMEOUT_S
+            elif not is_releasing or now_s >= release_deadline_s:
+                # No other task is evicted for what a victim leaves behind, such as files in the host's tmpfs.
+                reserve.accept(reading)
+                victim = None
+            # What a meter writes depends on the use as well as on the limit.
+            change = max(abs(reserve.limit - self._limit), abs(reading.used_by_tasks - used_when_limited))
+            if change > self._meter.tolerance // 2:
+                self._limit, used_when_limited = reserve.limit, reading.used_by_tasks
                 self._has_new_limit.set()
             read_s = now_s
             await self._clock.sleep(reserve.interval_s)
 
     def _evict(self, victim: Candidate) -> None:
         eviction = Eviction(self._meter.reason, self._meter.explain(victim.used))
+        self._evicted = {key for key in self._running_tasks() if key in self._evicted or key[0] == victim.task_id}
         self._runner.record_eviction(victim.task_id, eviction)
         self._cgroups.kill(victim.task_id)
         _log.warning("task_evicted", task=victim.task_id, reason=eviction.error)
 
     def _candidates(self) -> Iterator[Candidate]:
         for key, assignment in self._running_tasks().items():
+            if key in self._evicted:
+                continue
             task = assignment.version.task
+            adjustment = NEVER_KILLED if assignment.fitting.no_oom_kill else task.container.oom_score_adj
             yield Candidate(
                 assignment.id,
-                self._used_by(assignment),
+                self._used_by(assignment.id),
                 baseline=self._baselines.get(key) or 0,
                 reserved=self._meter.reserved_by(task.reservations),
                 has_data=bool(writable_mounts(task)),
-                oom_score_adj=NEVER_KILLED if assignment.fitting.no_oom_kill else task.container.oom_score_adj,
+                oom_score_adj=adjustment if self._meter.reason is Reason.OUT_OF_MEMORY else 0,
             )
 
     async def _apply_limits(self) -> None:
@@ -118,14 +132,14 @@ class ReserveGuard:
             tasks, known = self._running_tasks(), self._baselines
             self._baselines = {key: known.get(key) for key in tasks}
             async for key in iterate_cooperatively(key for key in tasks if key in known and known[key] is None):
-                self._baselines[key] = self._used_by(tasks[key])
+                self._baselines[key] = self._used_by(tasks[key].id)
             await self._clock.sleep(BASELINE_INTERVAL_S)
 
     def _running_tasks(self) -> dict[tuple[str, int], Assignment]:
         return {(task.id, task.run): task for task in self._runner.started_tasks()}
 
-    def _used_by(self, task: Assignment) -> int:
-        return self._meter.used_by(find_task_cgroup(self._meter.cgroup, task.id))
+    def _used_by(self, task_id: str) -> int:
+        return self._meter.used_by(find_task_cgroup(self._meter.cgroup, task_id))
 
 
 async def keep_reserve(reserve_bytes: int | None, runner: TaskRunner, cgroups: CgroupManager, clock: Clock) -> None:
@@ -134,13 +148,13 @@ async def keep_reserve(reserve_bytes: int | None, runner: TaskRunner, cgroups: C
     Args:
         reserve_bytes: the reserve of memory; None for the default. With 0, nothing is guarded.
     """
-    if reserve_bytes == 0:
-        return
+    is_on = reserve_bytes != 0
     async with asyncio.TaskGroup() as group:
         if cgroup := cgroups.parent("pids"):
-            group.create_task(ReserveGuard(ProcessMeter(cgroup), None, runner, cgroups, clock).run())
+            group.create_task(ReserveGuard(ProcessMeter(cgroup), None if is_on else 0, runner, cgroups, clock).run())
         if cgroup := cgroups.parent("memory"):
             group.create_task(ReserveGuard(MemoryMeter(cgroup), reserve_bytes, runner, cgroups, clock).run())
+        if cgroup and is_on:
             try:
                 lock_memory()  # or else a shortage would page out the code that ends it, and that sends heartbeats
             except OSError as error:

@@ -81,10 +81,15 @@ class Reserve:
         spare = max(reading.available - self._amount, 0)
         self.limit = reading.used_by_tasks + spare + max(self._amount // 3, 2 * self._tolerance)
 
-    def choose_victim(self, candidates: Iterable[Candidate], total: int) -> Candidate | None:
-        """Return the task to evict; None if all are exempt, or too small to make a difference."""
+    def choose_victim(self, candidates: Iterable[Candidate], reading: Reading) -> Candidate | None:
+        """Return the task to evict; None if all are exempt, or too small to make a difference.
+
+        A task within its reservation is exempt while half of the reserve is left.
+        """
         eligible = (task for task in candidates if task.used >= self._tolerance and task.oom_score_adj > NEVER_KILLED)
-        return max(eligible, key=lambda task: (_score(task, total), task.used), default=None)
+        if reading.available >= self._amount // 2:
+            eligible = (task for task in eligible if task.used > task.reserved)
+        return max(eligible, key=lambda task: (_score(task, reading.total), task.used), default=None)
 
 
 def _score(task: Candidate, total: int) -> float:

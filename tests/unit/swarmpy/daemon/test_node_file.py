@@ -146,3 +146,24 @@ def test_image_gc_is_on_by_default_and_configurable() -> None:
 def test_bad_image_gc_settings_are_refused(line: str) -> None:
     with pytest.raises(SwarmError, match=rf"\[images\].*{line.split()[0]}"):
         parse_node_file(f"[images]\n{line}")
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"), [("", None), ("reserve = '32m'", 32 << 20), ("reserve = '0'", 0), ("reserve = 0", 0)]
+)
+def test_the_memory_reserve(line: str, expected: int | None) -> None:
+    assert parse_node_file(f"[memory]\n{line}").reserve_bytes == expected
+
+
+@pytest.mark.parametrize(
+    "value", ["''", "'10%'", "'-1g'", "'31m'", "'999999g'", "256", "0.1", "false", "nan", "['1g']"]
+)
+def test_a_bad_memory_reserve_is_refused(value: str) -> None:
+    with pytest.raises(SwarmError, match=r"\[memory\] reserve.*such as"):
+        parse_node_file(f"[memory]\nreserve = {value}")
+
+
+@pytest.mark.parametrize("text", ["memory = '256m'", "[memory]\nreserved = '256m'"])
+def test_a_misplaced_memory_reserve_is_refused(text: str) -> None:
+    with pytest.raises(SwarmError, match="memory"):
+        parse_node_file(text)

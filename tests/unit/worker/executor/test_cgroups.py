@@ -196,6 +196,14 @@ async def test_sweep_keeps_cgroups_of_known_tasks_under_either_name(top: Path) -
     assert sorted(removed) == sorted((CONTAINER, to_docker_id(CONTAINER)))
 
 
+def test_a_paused_task_is_thawed_when_it_is_killed(top: Path) -> None:
+    state = top / "swarmpy" / "node" / "task" / "freezer.state"
+    state.parent.mkdir(parents=True)
+    state.write_text("FROZEN")
+    CgroupManager({}, "node", FakeClock(), others=[top]).kill("task")
+    assert state.read_text() == "THAWED"
+
+
 async def test_child_cgroups_are_removed_with_the_task(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cgroups = CgroupManager({"pids": CgroupHierarchy(top, 2)}, "node", FakeClock())
     cgroups.create("task", Resources(pids=5))

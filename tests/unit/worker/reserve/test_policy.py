@@ -50,9 +50,9 @@ def test_fast_growth_is_measured_again_before_it_reaches_the_reserve():
 )
 def test_the_victim(victim, other):
     candidates = [Candidate("other", **other), Candidate("victim", **victim)]
-    assert Reserve(100, 16).choose_victim(candidates, 1000).task_id == "victim"
+    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 0, 1000)).task_id == "victim"
 
 
 def test_exempt_and_tiny_tasks_are_not_evicted():
     candidates = [Candidate("exempt", 900, oom_score_adj=-1000), Candidate("tiny", 15)]
-    assert Reserve(100, 16).choose_victim(candidates, 1000) is None
+    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 0, 1000)) is None
