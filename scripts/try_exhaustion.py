@@ -49,7 +49,7 @@ while True:
 kept = []
 while True:
     kept.append(b"x" * (1 << 20))
-    is_tight = sum(int(row.split()[1]) for row in open("/proc/meminfo") if row[:6] in ("MemAva", "SwapFr")) < 130_000
+    is_tight = sum(int(row.split()[1]) for row in open("/proc/meminfo") if row[:6] in ("MemAva", "SwapFr")) < 150_000
     time.sleep(1 if is_tight else 0.02)
 """,
     "forks": """
@@ -136,7 +136,10 @@ def try_case(server: Server, name: str, duration_s: float) -> Row:
         removal_s = time.monotonic() - started_s
         server.run(f'while [ -n "$(swarmpy ps -aq --filter name={name})" ]; do sleep 2; done')
     failed = sum(not response.result() for response in responses)
-    is_intact, is_reported = server.snapshot() == before, bool(errors) or f"{name}.1" in issues
+    is_intact, is_reported = (
+        server.snapshot() == before,
+        "the largest: disk.1" in issues if name == "disk" else "evicted" in errors,
+    )
     has_passed = is_intact and is_reported and failed < len(responses) / 100
     return name, len(responses), failed, str(is_intact), str(is_reported), removal_s, "ok" if has_passed else "FAILED"
 

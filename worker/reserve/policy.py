@@ -84,12 +84,15 @@ class Reserve:
     def choose_victim(self, candidates: Iterable[Candidate], reading: Reading) -> Candidate | None:
         """Return the task to evict; None if all are exempt, or too small to make a difference.
 
-        A task within its reservation is exempt while half of the reserve is left.
+        While half of the reserve is left, a task within its reservation is exempt. Nor is a steady task evicted for the
+        growth of smaller ones, such as a scheduled job on a server that has always been nearly full.
         """
         eligible = (task for task in candidates if task.used >= self._tolerance and task.oom_score_adj > NEVER_KILLED)
-        if reading.available >= self._amount // 2:
+        is_urgent = reading.available < self._amount // 2
+        if not is_urgent:
             eligible = (task for task in eligible if task.used > task.reserved)
-        return max(eligible, key=lambda task: (_score(task, reading.total), task.used), default=None)
+        victim = max(eligible, key=lambda task: (_score(task, reading.total), task.used), default=None)
+        return victim if victim and (is_urgent or victim.used - victim.baseline >= self._tolerance) else None
 
 
 def _score(task: Candidate, total: int) -> float:

@@ -53,6 +53,12 @@ def test_the_victim(victim, other):
     assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 0, 1000)).task_id == "victim"
 
 
+def test_a_steady_server_is_evicted_for_a_small_job_only_when_half_of_the_reserve_is_gone():
+    server, job = Candidate("server", 500, baseline=495), Candidate("job", 20)
+    assert Reserve(100, 16).choose_victim([server, job], Reading(1000, 60, 520)) is None
+    assert Reserve(100, 16).choose_victim([server, job], Reading(1000, 40, 520)) == server
+
+
 def test_exempt_and_tiny_tasks_are_not_evicted():
     candidates = [Candidate("exempt", 900, oom_score_adj=-1000), Candidate("tiny", 15)]
     assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 0, 1000)) is None
