@@ -13,7 +13,6 @@ restored to a time before a move. In a restored swarm, a copy also counts as mis
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 
 from msgspec.structs import replace
@@ -60,7 +59,7 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
             other = _other_copy(claim, found, reports)
             if other is not None and other.is_newer:
                 # From now on this copy is an earlier state of the data, even if the later one is lost too.
-                later = replace(known, used_at=math.nextafter(found.used_at, math.inf))
+                later = replace(known, used_at=found.used_at + 1)  # more than a running task can add
                 return replace(claim, copy=later, is_missing=True, other_copy=other)
     can_store = report.has_identities and cluster_level(view) >= features.VOLUME_COPIES
     copy = replace(found, is_empty=False) if found and can_store else None  # emptiness changes too often to store

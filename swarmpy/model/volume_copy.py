@@ -15,8 +15,9 @@ class VolumeCopy(Model, frozen=True):
 
     Attributes:
         created_at: when the node created the volume, in Unix time. It tells the volume from others of the same name.
-        used_at: when the node last gave the volume to a replica for writing. It only grows, unless the disk is rolled
-            back.
+        used_at: when the node last gave the volume to a replica for writing. While the replica runs, it grows by the
+            smallest possible steps, so it still orders the starts on different nodes. It falls if the disk is rolled
+            back, and is 0 for a directory that the data has left.
         used_by: that replica, as the `slot_key` of its service's name.
         inode: that of the data directory, which may be the mount point of another disk; 0 if there is no directory.
         is_empty: the data directory has no entries, apart from the `lost+found` of a new file system.
@@ -40,7 +41,8 @@ class VolumeCopy(Model, frozen=True):
     def continues(self, earlier: "VolumeCopy") -> bool:
         """Return whether this is the same data as an earlier state of a copy, with everything that was written since.
 
-        Another directory counts if it has files, so that a node's state can be copied to a larger disk.
+        Another directory counts if it has files, so that a node's state can be copied to a larger disk. The node
+        rules out the directories that the data has left, through `used_at`.
         """
         has_directory = (self.file_system_id, self.inode) == (
             earlier.file_system_id,

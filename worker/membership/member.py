@@ -20,7 +20,7 @@ from swarmpy.daemon.node_address import LOST_ADDRESS_FIX, is_local_address
 from swarmpy.errors import Code, SwarmError, node_removed, precondition
 from swarmpy.metrics import EventLoopLagMonitor
 from swarmpy.model.node import NodeSecurity
-from swarmpy.model.states import NodeRole
+from swarmpy.model.states import NodeRole, TaskState
 from swarmpy.model.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import PING_S
@@ -55,7 +55,7 @@ from swarmpy.worker.session.tunnels.runner import TunnelRunner
 
 if TYPE_CHECKING:
     from swarmpy.worker.standalone.attachment_client import GrpcAttachmentClient
-    from swarmpy.worker.volume.store import VolumeStore
+    from swarmpy.worker.volume.catalog import VolumeCatalog
 
 DATA_PLANE_SOCKET: Final = "dataplane.sock"
 
@@ -215,7 +215,7 @@ class ClusterComponents:
                 group.create_task(self.departure.run())
                 if self._runtime.api is not None:
                     group.create_task(self._runtime.api.attacher.run(self._attachment_client()))
-                    group.create_task(self._report_volumes(self._runtime.api.containers.volumes))
+                    group.create_task(self._report_volumes(self._runtime.api.containers.volume_catalog))
                 group.create_task(lag.measure())
 
     def _attachment_client(self) -> GrpcAttachmentClient:
@@ -250,10 +250,17 @@ class ClusterComponents:
         if self._runtime.api is not None:
             self._runtime.api.attacher.resend_attachments()
 
-    async def _report_volumes(self, volumes: VolumeStore) -> None:
-        from swarmpy.worker.volume.inventory import report_local_volumes  # only nodes that run containers need it
+    async def _report_volumes(self, catalog: VolumeCatalog) -> None:
+        from swarmpy.worker.volume import inventory  # only nodes that run containers need it
 
-        await report_local_volumes(volumes, self._clock, self.session.report_volumes)
+        def is_running(task_id: str) -> bool:
+            status = self._runtime.runner.status(task_id)
+            return status is not None and status.state is TaskState.RUNNING
+
+        in_use = partial(catalog.users.written_by, is_running)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(inventory.record_running_uses(catalog.local, self._clock, in_use))
+            group.create_task(inventory.report_local_volumes(catalog.local, self._clock, self.session.report_volumes))
 
     @property
     def problem(self) -> SwarmError | None:

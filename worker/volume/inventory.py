@@ -20,6 +20,8 @@ from swarmpy.worker.volume.store import Volume, VolumeStore
 RETRY_DELAY_S: Final = 1.0
 SCAN_INTERVAL_S: Final = 15.0
 """How often all volumes are read, to notice a disk that has been mounted or unmounted."""
+USE_INTERVAL_S: Final = 300.0
+"""How often the use of a running replica's volumes is recorded. Each time costs the managers a write."""
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 
 _log = structlog.get_logger()
@@ -60,6 +62,20 @@ async def report_local_volumes(volumes: VolumeStore, clock: Clock, report: Calla
             await race(has_changes.wait(), clock.sleep(max(0.0, scan_at_s - clock.monotonic())))
 
 
+async def record_running_uses(volumes: VolumeStore, clock: Clock, in_use: Callable[[], Collection[str]]) -> None:
+    """Keep advancing the records of the volumes that replicas write to, so that a disk snapshot falls behind them."""
+
+    def advance(names: Collection[str]) -> None:
+        volumes.advance_uses(find_local(volumes, names))
+
+    while True:
+        await clock.sleep(USE_INTERVAL_S)
+        try:
+            await asyncio.to_thread(advance, in_use())
+        except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
+            _log.warning("volume_use_not_recorded", error=str(error))
+
+
 def local_names(volumes: VolumeStore, candidates: Iterable[Volume], mountinfo: str) -> set[str]:
     """Return the names of the named volumes that use neither a plugin nor a network file system.
 
@@ -88,7 +104,11 @@ def is_plain_directory(volumes: VolumeStore, volume: Volume) -> bool:
 
 
 def _read_copies(volumes: VolumeStore, names: Collection[str] | None) -> dict[str, VolumeCopy]:
-    """Return the copies of the local volumes among `names`, or of all."""
+    return {volume.name: volumes.identify(volume) for volume in find_local(volumes, names)}
+
+
+def find_local(volumes: VolumeStore, names: Collection[str] | None) -> list[Volume]:
+    """Return the local volumes among `names`, or of all."""
     found = volumes.list() if names is None else list(filter(None, map(volumes.find, names)))
     local = local_names(volumes, found, _MOUNTINFO.read_text(errors="surrogateescape"))
-    return {volume.name: volumes.identify(volume) for volume in found if volume.name in local}
+    return [volume for volume in found if volume.name in local]

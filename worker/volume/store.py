@@ -20,7 +20,7 @@ import re
 import shutil
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -46,9 +46,23 @@ _STAGING_DIR: Final = "_copy"
 _STAGED_DIR: Final = "_whole"
 _RECORD_FILE: Final = "volume.json"
 _REMOVED_PREFIX: Final = ".removed-"
+_MAX_DIRECTORIES: Final = 8
 _HASH_DIGITS: Final = 16
 _PRIVATE_MODE: Final = 0o700  # containers may leave setuid-root programs there
 _log = structlog.get_logger()
+
+
+class DataDirectory(Model, frozen=True):
+    """The identity of a directory, as far as it stays the same across reboots.
+
+    Attributes:
+        is_mounted: it is on another file system than the volume's record.
+        file_system_id: only if it is mounted, and the id is not just the disk's device number, as it is with XFS.
+    """
+
+    inode: int
+    is_mounted: bool = False
+    file_system_id: int = 0
 
 
 class Volume(Model, frozen=True):
@@ -62,6 +76,7 @@ class Volume(Model, frozen=True):
         named: a user chose the name. Older records lack this field, so the name's format decides.
         first_options: its options before they were first changed.
         used_at, used_by: see `VolumeCopy`.
+        directories: those in which replicas have used the data, latest first.
     """
 
     name: str
@@ -76,6 +91,12 @@ class Volume(Model, frozen=True):
     first_options: dict[str, str] = msgspec.field(default_factory=dict)
     used_at: float = 0.0
     used_by: str = ""
+    directories: tuple[DataDirectory, ...] = ()
+
+    def has_left(self, directory: DataDirectory) -> bool:
+        """Return whether a directory has an earlier state of the data, as below a disk that is no longer mounted."""
+        was_mounted = bool(self.directories) and self.directories[0].is_mounted
+        return directory in self.directories[1:] or (was_mounted and not directory.is_mounted)
 
     @property
     def is_anonymous(self) -> bool:
@@ -110,6 +131,7 @@ class VolumeStore:
         self._write_lock = threading.Lock()
         self._on_event = on_change
         self._listeners: set[Callable[[str], None]] = set()
+        self._unsettled: dict[tuple[str, float], float] = {}  # by name and new `used_at`, the one before
         self.removals = RemovalLog(state_dir)
         with contextlib.suppress(FileNotFoundError):
             self._root.chmod(_PRIVATE_MODE)  # earlier releases let other users traverse it
@@ -133,11 +155,17 @@ class VolumeStore:
 
     def identify(self, volume: Volume) -> VolumeCopy:
         """Return the identity of a volume's data, which must not be on a file server."""
+        return self._inspect(volume)[0]
+
+    def _inspect(self, volume: Volume) -> tuple[VolumeCopy, DataDirectory | None]:
         path = volume.options.get("device", "") if volume.options else self.data_dir(volume.name)
-        inode, file_system_id, is_empty = 0, 0, True
+        inode, file_system_id, is_empty, directory = 0, 0, True, None
         try:
             with os.scandir(path) as entries:
-                inode, file_system_id = Path(path).stat().st_ino, os.statvfs(path).f_fsid
+                info, file_system_id = Path(path).stat(), os.statvfs(path).f_fsid
+                inode, is_mounted = info.st_ino, info.st_dev != (self._root / volume.name).stat().st_dev
+                stable_id = file_system_id if is_mounted and file_system_id != info.st_dev else 0
+                directory = DataDirectory(inode, is_mounted, stable_id)
                 is_empty = all(entry.name == "lost+found" for entry in entries)
         except (FileNotFoundError, NotADirectoryError):
             pass  # its disk is not mounted, or it is a block device
@@ -146,9 +174,11 @@ class VolumeStore:
                 raise
             _log.error("volume_unreadable", volume=volume.name, error=error.strerror)
         transfer_id = volume.labels.get(TRANSFER_LABEL, "")
-        return VolumeCopy(
-            volume.created_at, volume.used_at, volume.used_by, inode, is_empty, transfer_id, file_system_id
-        )
+        used_at = self._unsettled.get((volume.name, volume.used_at), volume.used_at)
+        if directory is not None and volume.has_left(directory):
+            used_at = 0.0
+        copy = VolumeCopy(volume.created_at, used_at, volume.used_by, inode, is_empty, transfer_id, file_system_id)
+        return copy, directory
 
     def require_copy(self, name: str, required: VolumeCopy) -> None:
         """Raise FAILED_PRECONDITION, with the reason DATA_MISSING, unless the volume has this data."""
@@ -159,16 +189,38 @@ class VolumeStore:
             raise SwarmError(Code.FAILED_PRECONDITION, message, reason=Reason.DATA_MISSING)
 
     def record_use(self, name: str, replica: str) -> None:
-        """Record that a replica is about to write to a volume, so that an earlier state of the disk is recognized."""
-        with self._write_lock:
-            if (volume := self.find(name)) is None:
-                return  # it belongs to a plugin
-            used_at = max(self._clock.now(), math.nextafter(volume.used_at, math.inf))
-            try:
-                self._write(msgspec.structs.replace(volume, used_at=used_at, used_by=replica))
-            except SwarmError as error:  # a full disk must not keep a replica from its data
-                _log.warning("volume_use_not_recorded", volume=name, error=error.message)
+        """Record that a replica is about to write to a local volume, so that an earlier state of it is recognized."""
+        if (volume := self.find(name)) is None:
+            return
+        _, directory = self._inspect(volume)
+        directories = tuple(dict.fromkeys(filter(None, (directory, *volume.directories))))[:_MAX_DIRECTORIES]
+        used_at = max(self._clock.now(), math.nextafter(volume.used_at, math.inf))
+        self._write_use(volume, used_at, replica, directories)
         self._notify(name)
+
+    def advance_uses(self, volumes: Iterable[Volume]) -> None:
+        """Record that replicas are still writing to these local volumes.
+
+        `identify` shows that only after the next call. A disk that loses its latest writes in a power cut, even synced
+        ones, therefore never falls behind what the managers know.
+        """
+        self._unsettled = {}
+        for volume in volumes:
+            # A running container keeps its directory, whatever is mounted on the host meanwhile.
+            directories = volume.directories or tuple(filter(None, [self._inspect(volume)[1]]))
+            used_at = math.nextafter(volume.used_at, math.inf)
+            self._unsettled[volume.name, used_at] = volume.used_at
+            self._write_use(volume, used_at, volume.used_by, directories)
+
+    def _write_use(self, seen: Volume, used_at: float, replica: str, directories: tuple[DataDirectory, ...]) -> None:
+        with self._write_lock:
+            volume = self.find(seen.name)
+            if volume is None or volume.created_at != seen.created_at or volume.used_at > used_at:
+                return
+            try:
+                self._write(msgspec.structs.replace(volume, used_at=used_at, used_by=replica, directories=directories))
+            except SwarmError as error:  # a full disk must not keep a replica from its data
+                _log.warning("volume_use_not_recorded", volume=seen.name, error=error.message)
 
     def directory(self) -> Path:
         """Return the root directory of all volumes, creating it if needed."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.mounts import local_mounts
 from swarmpy.model.states import MountType
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
@@ -55,6 +56,10 @@ class VolumeUsageReader:
         self._tasks = tasks
         self._node = node
 
+    def written_by(self, is_running: Callable[[str], bool]) -> set[str]:
+        """Return the volumes that running replicas write to. `is_running` takes a task's id."""
+        return {name for task in self._tasks() if is_running(task.id) for name in written_volumes(task, self._node())}
+
     async def usage(self) -> VolumeUsage:
         """Return the current usage.
 
@@ -73,6 +78,12 @@ class VolumeUsageReader:
             for name in _volume_names(task, node):
                 by_name[name].add(task.id)
         return VolumeUsage(by_path, by_name, container_ids, standalone_ids)
+
+
+def written_volumes(task: Assignment, node: NodeInfoForTasks) -> set[str]:
+    """Return the names of the volumes that hold a replica's data; none for other containers."""
+    mounts = local_mounts(task.version.task) if task.slot and not task.local else ()
+    return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME}
 
 
 def _mount_sources(container: Container) -> Collection[str]:

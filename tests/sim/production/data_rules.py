@@ -87,7 +87,7 @@ class DataObserver(TaskObserver):
             if transfer.kind is TransferKind.MOVE:
                 if volume in self.lineage.newest:
                     newest = self.lineage.newest[volume]  # its next task checks the copy
-                    newest.node, newest.record = node, self.cluster.workers[node].volumes.get(volume)
+                    newest.node, newest.since = node, self.cluster.clock.now()
                 continue
             if transfer.kind is TransferKind.IMPORT:
                 expected = model.archives[transfer.id]

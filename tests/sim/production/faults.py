@@ -8,13 +8,17 @@ from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import NODE_NAMES
 from tests.sim.production.data_operations import DataOperations
 from tests.sim.production.model import DATA
+from tests.sim.production.worker import USE_INTERVAL_S
+
+UNNOTICED_ROLLBACK_S = 2 * USE_INTERVAL_S
+"""The manual's ten minutes: a rollback of a disk may lose this much of a running replica's writes, and no more."""
 
 Disk = dict[str, tuple[VolumeCopy, list[int]]]
 """The record and the contents of each volume of a node."""
 
 
 class Faults(Actor):
-    _disk_snapshot: tuple[str, Disk] | None = None
+    _disk_snapshot: tuple[str, Disk, float] | None = None
 
     @operation(2.5)
     async def lose_node(self) -> None:
@@ -50,7 +54,8 @@ class Faults(Actor):
         if self._disk_snapshot is None:
             node, contents = self.model.lineage.newest[DATA].node, self.cluster.disks.contents
             volumes = self.cluster.workers[node].volumes.items()
-            self._disk_snapshot = node, {name: (record, list(contents[node, name])) for name, record in volumes}
+            disk = {name: (record, list(contents[node, name])) for name, record in volumes}
+            self._disk_snapshot = node, disk, self.cluster.clock.now()
         elif self.cluster.workers[self._disk_snapshot[0]].is_reachable:
             self.model.log.append(f"the disk of {self._disk_snapshot[0]} is rolled back")
             await self._reboot_with(*self._disk_snapshot)
@@ -94,14 +99,13 @@ class Faults(Actor):
         store.hanging = set() if store.hanging else set(self.model.lineage.newest)
         self.model.log.append(f"backups {'hang' if store.hanging else 'work'}")
 
-    async def _reboot_with(self, node: str, disk: Disk) -> None:
+    async def _reboot_with(self, node: str, disk: Disk, taken_at: float = 0.0) -> None:
         worker, lineage = self.cluster.workers[node], self.model.lineage
         self.model.note_outage(self.cluster, node)
         worker.disconnect(loses_power=True)
-        # Nothing shows that a copy was rolled back if no task has started on it since.
-        records = {name: (record.created_at, record.used_at) for name, (record, _) in disk.items()}
-        known = ((name, newest.record) for name, newest in lineage.newest.items() if newest.record)
-        lineage.give_up(name for name, record in known if records.get(name) == (record.created_at, record.used_at))
+        for name, newest in lineage.newest.items():
+            is_recent = newest.since <= taken_at and newest.observed_at <= taken_at + UNNOTICED_ROLLBACK_S
+            newest.is_given_up |= name in disk and newest.node == node and is_recent
         lineage.erase(node, worker.volumes)
         for name, (record, contents) in disk.items():
             worker.volumes[name], self.cluster.disks.contents[node, name] = record, list(contents)

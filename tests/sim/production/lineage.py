@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from swarmpy.model.volume_copy import VolumeCopy
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.disks import is_staging
 
@@ -32,7 +31,8 @@ class NewestData:
     """Attributes:
     node: where its replicas last started, or a transfer has put it.
     last_write: the latest write that counts.
-    record: the node's record of the volume at that moment.
+    observed_at: when a replica last wrote to it while the managers could hear its node.
+    since: when it got there, or its replicas last started.
     is_given_up: a command allows the next task to start without it.
     is_forgotten: the swarm was restored to a time when it may have been on another node.
     is_destroyed: a fault or a command has deleted its last copy.
@@ -40,7 +40,8 @@ class NewestData:
 
     node: str
     last_write: int = 0
-    record: VolumeCopy | None = None
+    since: float = 0.0
+    observed_at: float = 0.0
     is_given_up: bool = False
     is_destroyed: bool = False
     is_forgotten: bool = False
@@ -48,7 +49,7 @@ class NewestData:
 
 class Lineage:
     def __init__(self, cluster: SimulatedCluster) -> None:
-        self._workers, self._disks = cluster.workers, cluster.disks
+        self._workers, self._disks, self._clock = cluster.workers, cluster.disks, cluster.clock
         self.newest: dict[str, NewestData] = {}
 
     def on_disk(self, node: str, volume: str) -> int:
@@ -59,6 +60,8 @@ class Lineage:
         for volume, newest in self.newest.items():
             if volume in self._disks.in_use(newest.node):
                 newest.last_write, newest.is_destroyed = self.on_disk(newest.node, volume), False
+                if self._workers[newest.node].has_session:
+                    newest.observed_at = self._clock.now()
 
     def erase(self, node: str, volumes: Iterable[str], *, gives_up_data: bool = False) -> None:
         """Delete volumes of a node, by a fault or on a user's command."""
@@ -68,7 +71,7 @@ class Lineage:
 
     def continue_from(self, node: str, volume: str) -> None:
         """Make a node's copy the newest data."""
-        self.newest[volume] = NewestData(node, self.on_disk(node, volume), self._workers[node].volumes.get(volume))
+        self.newest[volume] = NewestData(node, self.on_disk(node, volume), self._clock.now())
 
     def is_newest(self, node: str, volume: str) -> bool:
         return volume not in self.newest or self.on_disk(node, volume) == self.newest[volume].last_write

@@ -38,6 +38,7 @@ from tests.sim.production.mesh import MeshDevice
 
 TICK_S = 0.5
 STARTUP_S = 2.0
+USE_INTERVAL_S = 4.0
 LATE_CRASH_S = 7.0
 DESCRIPTION = NodeDescription(
     capabilities=tuple(map(str, Capability)),
@@ -59,6 +60,7 @@ class Process:
     desired: TaskState = TaskState.READY
     reason: str = ""
     has_corrupt_data: bool = False
+    ticks: int = 0
 
     @property
     def image(self) -> str:
@@ -225,6 +227,13 @@ class Worker:
         for process in self.processes.values():
             if process.status.state is TaskState.RUNNING:
                 self._run(process, now_s)
+                self.advance_uses(process)
+
+    def advance_uses(self, process: Process) -> None:
+        process.ticks += 1
+        for name, mount in zip(process.volumes, process.version.task.container.mounts, strict=True):
+            if name in self.volumes and not mount.read_only and not process.ticks * TICK_S % USE_INTERVAL_S:
+                self.ensure_volume(name, used_at=math.nextafter(self.volumes[name].used_at, math.inf))
 
     def _run(self, process: Process, now_s: float) -> None:
         status, uptime_s = process.status, now_s - process.status.at

@@ -14,9 +14,7 @@ from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
 from swarmpy.ids import new_id
 from swarmpy.model.hook import owner_name
-from swarmpy.model.mounts import local_mounts
 from swarmpy.model.spec import ContainerSpec
-from swarmpy.model.states import MountType
 from swarmpy.model.volume_claim import slot_key
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Mount
@@ -29,8 +27,10 @@ from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.oci.mounts import mount_depth
 from swarmpy.worker.templates import expand
 from swarmpy.worker.volume.catalog import VolumeCatalog
+from swarmpy.worker.volume.inventory import find_local
 from swarmpy.worker.volume.mounts import VolumeMounts
 from swarmpy.worker.volume.plugins.mounts import PluginVolumeUse
+from swarmpy.worker.volume.users import written_volumes
 
 SOURCE_TIMEOUT_S: Final = 30.0
 """Timeout for accessing mount sources, which may be on a file server."""
@@ -67,17 +67,14 @@ class ContainerMountPreparer:
         for name, copy in assignment.required_copies.items():
             await asyncio.to_thread(self._catalog.local.require_copy, name, copy)
         mounts = await self._resolve(assignment, image, root, assignment.id, is_new=not assignment.local)
-        if assignment.slot and not assignment.local:
-            await self._record_uses(assignment)
+        if written := written_volumes(assignment, self._node()):
+            await asyncio.to_thread(self._record_uses, assignment, written)
         return mounts
 
-    async def _record_uses(self, assignment: Assignment) -> None:
+    def _record_uses(self, assignment: Assignment, names: set[str]) -> None:
         replica = slot_key(owner_name(assignment.version.name).casefold(), assignment.slot)
-        for mount in local_mounts(assignment.version.task):
-            if mount.type is MountType.VOLUME:
-                await asyncio.to_thread(
-                    self._catalog.local.record_use, self._expander(assignment)(mount.source), replica
-                )
+        for volume in find_local(self._catalog.local, names):
+            self._catalog.local.record_use(volume.name, replica)
 
     @asynccontextmanager
     async def temporary_mounts(

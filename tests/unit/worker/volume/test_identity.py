@@ -8,10 +8,11 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
+from scripts.cluster.polling import until
 from swarmpy.errors import SwarmError
 from swarmpy.reasons import Reason
-from swarmpy.worker.volume.inventory import SCAN_INTERVAL_S, report_local_volumes
-from swarmpy.worker.volume.store import VolumeStore
+from swarmpy.worker.volume.inventory import SCAN_INTERVAL_S, USE_INTERVAL_S, record_running_uses, report_local_volumes
+from swarmpy.worker.volume.store import DataDirectory, Volume, VolumeStore
 from tests.support.clock import FakeClock, settle
 
 
@@ -87,3 +88,51 @@ def test_newly_formatted_disk_is_not_the_data(tmp_path):
     (store.data_dir("db") / "lost+found").mkdir()
     store.require_copy("db", copy)
     assert_missing(store, replace(copy, file_system_id=copy.file_system_id ^ 1))  # their roots have the same inode
+
+
+def test_directory_that_the_data_has_left_counts_only_once_it_is_adopted(tmp_path):
+    store, _, first = store_with_data(tmp_path)
+    data = store.data_dir("db")
+    shutil.copytree(data.rename(tmp_path / "below"), data)
+    store.require_copy("db", first)
+    store.record_use("db", "db/1")
+    moved = store.identify(store.get("db"))
+    data.rename(tmp_path / "disk")
+    (tmp_path / "below").rename(data)
+    for _ in range(3):  # the replica may still be running on the disk
+        assert_missing(store, moved)
+        store.advance_uses(store.list())
+    store.require_copy("db", store.identify(store.get("db")))
+    store.record_use("db", "db/1")
+    assert store.identify(store.get("db")).used_at > moved.used_at
+
+
+def test_unknown_directory_below_a_disk_is_outdated_but_one_on_a_new_disk_is_not():
+    volume = Volume(name="db", directories=(DataDirectory(2, is_mounted=True, file_system_id=1),))
+    assert volume.has_left(DataDirectory(77))
+    assert not volume.has_left(DataDirectory(2, is_mounted=True, file_system_id=2))
+
+
+async def test_volumes_in_use_advance_with_time(tmp_path):
+    store, clock, copy = store_with_data(tmp_path)
+    idle = store.ensure("idle")
+
+    async def has_advanced():
+        await clock.advance(USE_INTERVAL_S)
+        return not copy.continues(store.identify(store.get("db")))
+
+    async with asyncio.TaskGroup() as group:
+        recorder = group.create_task(record_running_uses(store, clock, lambda: {"db"}))
+        await until(has_advanced, what="the record advances")
+        recorder.cancel()
+    assert store.get("idle") == idle
+
+
+def test_snapshot_of_a_running_replica_falls_behind_but_a_lost_last_write_does_not(tmp_path):
+    store, clock, _ = store_with_data(tmp_path / "node")
+    for name in ("snapshot", "power cut"):
+        shutil.copytree(tmp_path / "node", tmp_path / name)
+        store.advance_uses(store.list())
+    reported = store.identify(store.get("db"))
+    assert_missing(VolumeStore(tmp_path / "snapshot", clock), reported)
+    VolumeStore(tmp_path / "power cut", clock).require_copy("db", reported)
