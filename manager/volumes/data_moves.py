@@ -275,9 +275,9 @@ def _renamed_stack_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]
         is_new = not claims_by(view, "volume", mount.source)
         if is_new and (names := sorted(set(_volumes_in_other_stacks(view, spec, stack, mount.source)))):
             yield (
-                f"volume {mount.source} starts empty; if the stack was renamed, its data is in "
-                f"{' or '.join(names[:_MAX_OTHER_STACKS])}{' or similar' if names[_MAX_OTHER_STACKS:] else ''}: remove "
-                "the old stack, and set that as the volume's `name` in the file"
+                f"volume {mount.source} starts empty, which is right for a new stack; only if you have renamed a "
+                f"stack, its data is in {' or '.join(names[:_MAX_OTHER_STACKS])}"
+                f"{' or similar' if names[_MAX_OTHER_STACKS:] else ''}: then set that as the volume's `name` in the file"
             )
     for service in view.all(SERVICES):
         if service.stack not in ("", stack) and (volume := renames.twin_volume(service.spec, spec)):
@@ -287,12 +287,13 @@ def _renamed_stack_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]
 def _volumes_in_other_stacks(view: StoreView, spec: ServiceSpec, stack: str, volume: str) -> Iterator[str]:
     """Yield the volumes that this service would have under the name of a present or removed stack.
 
-    Only admins see claims, and thus the volumes of removed stacks.
+    Unrelated stacks often have a `db` with the same image and volume, so a present one must have the same environment
+    too. Only admins see claims, and thus removed stacks.
     """
     service_suffix, volume_suffix = spec.name.removeprefix(stack), volume.removeprefix(stack)
     for other in view.all(SERVICES):
         if other.stack != stack and other.name == other.stack + service_suffix:
-            mounts = other.spec.task.container.mounts if renames.has_same_image(other.spec, spec) else ()
+            mounts = other.spec.task.container.mounts if renames.has_same_settings(other.spec, spec) else ()
             yield from (mount.source for mount in mounts if mount.source == other.stack + volume_suffix)
     for claim in view.all(VOLUME_CLAIMS):
         expected = claim.service.removesuffix(service_suffix.casefold()) + volume_suffix.casefold()

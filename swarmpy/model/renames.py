@@ -54,6 +54,12 @@ def twin_volume(old: ServiceSpec, new: ServiceSpec) -> str:
     return next((mount.source for mount in volumes if is_taken_over(mount, old, new, is_same_file=False)), "")
 
 
+def has_same_settings(one: ServiceSpec, other: ServiceSpec) -> bool:
+    """Return whether two services have the same image, command and environment. Secrets are named after a stack."""
+    has_same_environment = set(one.task.container.env) == set(other.task.container.env)
+    return has_same_image(one, other) and _has_same_command(one, other) and has_same_environment
+
+
 def _environment(spec: ServiceSpec) -> tuple[set[str], dict[str, str]]:
     container = spec.task.container
     return set(container.env), {name: one.source for name, one in secret_variables(container).items()}

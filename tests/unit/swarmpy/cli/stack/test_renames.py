@@ -183,7 +183,7 @@ async def test_a_renamed_service_must_keep_its_volume(project, old, new):
 
 async def test_a_renamed_stack_is_told_where_its_data_is(project):
     await deploy_with_data(project)
-    warning = "volume store_data starts empty; if the stack was renamed, its data is in shop_data: "
+    warning = "only if you have renamed a stack, its data is in shop_data: "
     assert warning in (await project.run("stack plan --resolve-image never store", status=2)).err
     write(project, db="image: unrelated, volumes: [data:/d]")
     assert not (await project.run("stack plan --resolve-image never blog", status=2)).err
@@ -194,6 +194,13 @@ async def test_a_renamed_stack_is_told_where_its_data_is(project):
     assert warning in (await project.run("stack plan --resolve-image never store", status=2)).err
     write(project, "data: {name: shop_data}", db=DB)
     assert "starts empty" not in (await project.deploy("store")).err
+
+
+async def test_an_unrelated_stack_is_not_told_to_remove_another(project):
+    await deploy_with_data(project)
+    assert "remove" not in (await project.run("stack plan --resolve-image never staging", status=2)).err
+    write(project, db=f"{DB}, environment: [POSTGRES_DB=blog]")
+    assert not (await project.run("stack plan --resolve-image never blog", status=2)).err
 
 
 async def test_a_deployer_learns_only_of_stacks_that_it_may_see(project):
