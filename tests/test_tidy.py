@@ -136,6 +136,7 @@ PURE: Final = (
     "manager/volumes/companions.py",
     "manager/scheduler/transfers.py",
     "manager/volumes/groups.py",
+    "manager/volumes/hostnames.py",
     "manager/volumes/location.py",
     "manager/volumes/reports.py",
     "manager/volumes/transitions.py",

@@ -44,7 +44,7 @@ class Assignment(Model, frozen=True):
     `resources` lists the named resources (such as GPUs) that the worker allocated to the task, by kind. `stdin` gives a
     container a standard input. `node_id` is the ID of the node that a service task runs on. `port_history` determines
     how long to wait for the task's ports to open (`health.port_wait`). `required_copies` identifies, by volume name,
-    the data without which the task must not start.
+    the data without which the task must not start. `hostname` replaces the default one, for a replica with data.
     """
 
     id: str
@@ -66,6 +66,7 @@ class Assignment(Model, frozen=True):
     resources: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
     port_history: PortHistory | None = None
     required_copies: dict[str, VolumeCopy] = msgspec.field(default_factory=dict)
+    hostname: str = ""
 
     @property
     def task_slot(self) -> SlotId:
@@ -118,6 +119,7 @@ class UnresolvedAssignment:
     pinned_to: str = ""
     port_history: PortHistory | None = None
     required_copies: Mapping[str, VolumeCopy] = field(default_factory=dict)
+    hostname: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,6 +199,7 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         node_id=known.node_id,
         port_history=row.port_history,
         required_copies=dict(row.required_copies),
+        hostname=row.hostname,
     )
 
 

@@ -57,6 +57,7 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
         return replace(mount, read_only=True) if mount.source and mount.type is not MountType.TMPFS else mount
 
     container = spec.task.container
+    container = replace(container, hostname=container.hostname or transfer.backups[0].point.hostname)
     check = replace(container.healthcheck or Healthcheck(), retries=_ENDLESS_RETRIES)
     task = replace(
         spec.task,

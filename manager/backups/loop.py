@@ -27,6 +27,7 @@ from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, 
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.model import features
 from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.security.recovery_key import repository_access
@@ -174,8 +175,9 @@ class BackupRunner:
             if (point := statuses[0].latest) is not None:
                 await self._calls.verify(job.node_id, repositories[0], point, prune=bool(policy.keep_s), part=part)
             return {}
-        if job.node_id:
-            saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id)
+        if (claim := job.covered[0].claim) is not None:
+            hostname = claimed_hostname(self._store.view(), claim)
+            saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id, hostname)
         else:
             saved = [await self._calls.save_state(repositories[0], policy.keep_s, images_in_use(self._store.view()))]
         return {status.id: one for status, one in zip(statuses, saved, strict=True)}

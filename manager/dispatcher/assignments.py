@@ -22,6 +22,7 @@ from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, T
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.model.endpoints import PortHistory
+from swarmpy.model.hook import is_hook_job
 from swarmpy.model.network import to_network_row
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
@@ -217,6 +218,8 @@ class AssignmentTracker:
         if version is not None and version.task.container.mounts and task.state < TaskState.RUNNING:
             for name, copy in required_copies(view, task, version).items():
                 fill(assigned.required_copies[name], copy)
+        if task.hostname and version is not None and not is_hook_job(version.name):  # a hook runs beside its replica
+            assigned.hostname = task.hostname
         if version is not None and version.ports:
             slot_tasks, service = view.find(TASKS, "place", task.place_key), view.get(SERVICES, task.service_id)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}

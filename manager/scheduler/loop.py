@@ -46,6 +46,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
+from swarmpy.manager.volumes.hostnames import choose_hostname
 from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.mounts import writable_mounts
@@ -509,6 +510,7 @@ def _assign_tasks(nodes: Mapping[str, str], warnings: Mapping[str, str]) -> Call
                 pending_reason="",
                 pending_causes=(),
                 volume_warning=warnings.get(task_id, ""),
+                hostname=choose_hostname(tx, task, node),
             )
             tx.update(TASKS, assigned)
         return skipped

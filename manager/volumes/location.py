@@ -134,6 +134,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
             node_name=node.name,
             task_id=task.id,
             used_at=task.created_at,
+            hostname=task.hostname,
         )
 
 

@@ -11,10 +11,11 @@ from collections.abc import Collection, Mapping
 from msgspec.structs import replace
 
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import BACKUPS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.manager.volumes.location import Slot, claims_by
+from swarmpy.manager.volumes.hostnames import can_store_hostnames, claimed_hostname
+from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned
 from swarmpy.manager.volumes.reports import with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claims_on, current_claims, volume_users
 from swarmpy.model import features
@@ -126,6 +127,7 @@ def repoint(
     elsewhere = {_key(one) for one in current_claims(tx, volumes) if one.node_id not in (old_node_id, node.id)}
     elsewhere.difference_update(map(_key, others))
     newest = {_key(claim): claim for claim in claims if _key(claim) not in elsewhere}
+    named = {_key(claim): claim for claim in claims if claim.node_id == old_node_id}
     for claim in claims:
         if _key(claim) in newest and claim.node_id != node.id:
             _put(tx, replace(claim, is_superseded=True, is_pinned=False))
@@ -133,7 +135,24 @@ def repoint(
     for old in (*newest.values(), *(VolumeClaim("", "", ANY_SLOT, volume, "") for volume in sorted(unclaimed))):
         copy, new = volumes[old.source], _pinned(old.owner, old.source, node.id, node.name)
         known = replace(copy, is_empty=False) if can_store_copy and copy.is_known else None
-        _put(tx, replace(new, used_at=_after_assigned_tasks(old, users), copy=known))
+        used_at = _after_assigned_tasks(old, users)
+        _put(tx, replace(new, used_at=used_at, copy=known, hostname=claimed_hostname(tx, named.get(_key(old), old))))
+
+
+def restore_hostname(tx: Transaction, volume: str, node_id: str, hostname: str) -> None:
+    """Give the hostname from a backup to one replica of a restored volume, preferably the one that is backed up."""
+    status = tx.get(BACKUPS, volume)
+    saved = "" if status is None else status.service.casefold()
+
+    def rank(claim: VolumeClaim) -> tuple[bool, bool, bool, int, float]:
+        return is_orphaned(tx, claim), claim.hostname != hostname, claim.service != saved, claim.slot, -claim.used_at
+
+    claims = [claim for claim in claims_by(tx, "volume", volume) if claim.node_id == node_id and not claim.task_id]
+    if hostname and claims and can_store_hostnames(tx):
+        replaced = min(claims, key=rank)
+        for claim in claims:  # a renamed service has a claim under each of its names
+            if claim is replaced or (claim.hostname and claim.hostname == replaced.hostname):
+                _put(tx, replace(claim, hostname=hostname))
 
 
 def _key(claim: VolumeClaim) -> tuple[str, int, str]:

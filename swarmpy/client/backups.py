@@ -218,9 +218,9 @@ class NodeBackups:
         self._call = call
 
     async def save(
-        self, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
+        self, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str, hostname: str = ""
     ) -> list[SavedBackup]:
-        request = pb.SaveVolumesRequest(task_id=task_id, now=self._call.clock.now())
+        request = pb.SaveVolumesRequest(task_id=task_id, hostname=hostname, now=self._call.clock.now())
         fill(request.policy, policy)
         for repository in repositories:
             fill(request.repositories.add(), repository)

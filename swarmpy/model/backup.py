@@ -25,6 +25,7 @@ class BackupPoint(Model, frozen=True):
         node: the name of the node that made it.
         run: the same for all volumes that were saved together.
         shrunk_from_bytes: if it is suddenly empty or tiny, the size of the last backup that was not.
+        hostname: the name that the volume's replica kept, if it is known.
     """
 
     id: str
@@ -34,6 +35,7 @@ class BackupPoint(Model, frozen=True):
     node: str = ""
     run: str = ""
     shrunk_from_bytes: int = 0
+    hostname: str = ""
 
     @property
     def short_id(self) -> str:

@@ -220,6 +220,9 @@ FORMER_HOSTNAMES: Final = 9
 LOGIN_REGISTRIES: Final = 10
 """Minimum feature level at which every manager reports the registries for which a service has credentials."""
 
+KEPT_HOSTNAMES: Final = 10
+"""Minimum feature level for recording the hostname of a replica with data."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -52,6 +52,7 @@ class Capability(enum.StrEnum):
     PING: testing the paths to other nodes, and acknowledging their MTU tests.
     PROJECT_FILES: unpacking archives, which earlier releases would mount as they are, and looking for paths.
     SECRET_VARIABLES: secrets as environment variables, which earlier releases would mount as files.
+    KEPT_HOSTNAMES: giving a task the hostname of its replica, which earlier releases would ignore.
     MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
@@ -78,6 +79,7 @@ class Capability(enum.StrEnum):
     REBOOT = "reboot"
     SWARM_IMAGES = "swarm-images"
     MESH = "mesh"
+    KEPT_HOSTNAMES = "kept-hostnames"
     PING = "ping"
     PROJECT_FILES = "project-files"
     SECRET_VARIABLES = "secret-variables"

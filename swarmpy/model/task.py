@@ -92,6 +92,9 @@ class Task(Model, frozen=True):
     `pending_reason` and, if the slot has data on another node, `volume_warning`. From ACCEPTED on, the worker writes
     the status through the dispatcher.
 
+    The scheduler also writes `hostname`, the name that a replica with data keeps (feature level 10). The container has
+    it unless its spec sets another. A hook only passes it on.
+
     `status_reason` and `pending_causes` hold the `Reason` values behind the status and `pending_reason`. They are empty
     below feature level 7.
 
@@ -135,6 +138,7 @@ class Task(Model, frozen=True):
     total_restarts: int = 0
     crash_times: tuple[float, ...] = ()
     oom_times: tuple[float, ...] = ()
+    hostname: str = ""
 
     @property
     def status(self) -> TaskStatus:

@@ -54,6 +54,7 @@ class VolumeClaim(Model, frozen=True):
         other_copy: only while the copy is missing.
         is_unchecked: the swarm was restored from a snapshot, and some nodes have yet to report whether they have a
             later copy.
+        hostname: the name that the replica keeps; empty if its task had the default one.
     """
 
     id: str
@@ -74,6 +75,7 @@ class VolumeClaim(Model, frozen=True):
     is_missing: bool = False
     other_copy: OtherCopy | None = None
     is_unchecked: bool = False
+    hostname: str = ""
 
     @property
     def owner(self) -> tuple[str, int]:

@@ -36,6 +36,7 @@ from swarmpy.restic.snapshots import (
     abandoned,
     complete_backups,
     expired,
+    hostname_tags,
     owner_records,
     tagged,
 )
@@ -133,7 +134,7 @@ class Repository:
         ]
 
     async def save_directory(
-        self, name: str, wrapper: Sequence[str], *, is_warm_up: bool = False, parent_id: str = ""
+        self, name: str, wrapper: Sequence[str], *, is_warm_up: bool = False, parent_id: str = "", hostname: str = ""
     ) -> str:
         """Save a directory of the working directory that `wrapper` sets, and return the snapshot's id.
 
@@ -143,7 +144,8 @@ class Repository:
             parent_id: the snapshot against which changes are detected; by default the directory's latest. With a full
                 id, restic does not list the snapshots.
         """
-        options = self._backup_options(*((Tag.WARM_UP,) if is_warm_up else (Tag.BACKUP, Tag.PROVISIONAL)))
+        tags = (Tag.WARM_UP,) if is_warm_up else (Tag.BACKUP, Tag.PROVISIONAL, *hostname_tags(hostname))
+        options = self._backup_options(*tags)
         summary = await self._run(*options, f"--parent={parent_id}", name, wrapper=wrapper)
         return self._decode(summary, Summary).snapshot_id
 
@@ -151,12 +153,15 @@ class Repository:
         """Make the snapshot from `save_directory` count. The confirmation holds its id, for users of restic alone."""
         await self._save_stream(lambda write: write(f"{snapshot_id}\n".encode()), (Tag.CONFIRMATION,), ())
 
-    async def save_stream(self, produce: Callable[[Write], Awaitable[None]], bundles: Collection[Bundle] = ()) -> str:
+    async def save_stream(
+        self, produce: Callable[[Write], Awaitable[None]], bundles: Collection[Bundle] = (), *, hostname: str = ""
+    ) -> str:
         """Save what `produce` writes, and return the snapshot's id. There is none unless `produce` returns.
 
         The `bundles` are kept for as long as this backup.
         """
-        return await self._save_stream(produce, (Tag.BACKUP, Tag.STREAM), sorted(one.name for one in bundles))
+        tags = (Tag.BACKUP, Tag.STREAM, *hostname_tags(hostname))
+        return await self._save_stream(produce, tags, sorted(one.name for one in bundles))
 
     async def save_bundle(self, digests: Sequence[str], produce: Callable[[Write], Awaitable[None]]) -> Bundle:
         """Save what `produce` writes as the bundle of some blobs. It expires unless the next backup needs it."""

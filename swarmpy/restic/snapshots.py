@@ -22,6 +22,7 @@ A `record` snapshot is an `OwnerRecord`, with the fields as its tags. It never e
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -37,6 +38,7 @@ MIN_KEPT: Final = 3
 RUN_TAG_PREFIX: Final = "run-"
 BUNDLE_TAG_PREFIX: Final = "bundle-"
 DIGEST_TAG_PREFIX: Final = "sha256:"
+_HOSTNAME_TAG: Final = re.compile("hostname=([0-9a-f]{12})")
 
 
 class Tag(enum.StrEnum):
@@ -81,6 +83,7 @@ class Snapshot(Model, frozen=True):
             is_stream=Tag.STREAM in self.tags,
             node=self.hostname,
             run=self.run,
+            hostname=next((match[1] for match in map(_HOSTNAME_TAG.fullmatch, self.tags) if match), ""),
         )
 
     @property
@@ -91,6 +94,11 @@ class Snapshot(Model, frozen=True):
     def bundle_names(self) -> set[str]:
         """The name of this bundle, or those of the bundles that this backup needs."""
         return {tag for tag in self.tags if tag.startswith(BUNDLE_TAG_PREFIX)}
+
+
+def hostname_tags(hostname: str) -> tuple[str, ...]:
+    """Return the tags that record the hostname of a backup's replica. restic's own field names the node."""
+    return (f"hostname={hostname}",) if hostname else ()
 
 
 def tagged(snapshots: Sequence[Snapshot], tag: Tag) -> list[Snapshot]:

@@ -48,6 +48,7 @@ class VolumeSaver:
     Args:
         repositories: by the volume's name.
         pause_lock: shared by the node's backups. Two that have writers in common could otherwise deadlock.
+        hostname: the replica's, which is saved with its data.
     """
 
     def __init__(
@@ -57,9 +58,10 @@ class VolumeSaver:
         repositories: Mapping[str, Repository],
         policy: BackupPolicy,
         pause_lock: asyncio.Lock,
+        hostname: str = "",
     ) -> None:
         self._api, self._volumes, self._repositories, self._policy = api, volumes, repositories, policy
-        self._pause_lock = pause_lock
+        self._pause_lock, self._hostname = pause_lock, hostname
 
     async def save(self, task_id: str) -> list[SavedBackup]:
         """Return the backup of each volume, or raise. `task_id` is the task that runs a dump command."""
@@ -68,7 +70,10 @@ class VolumeSaver:
             await repository.prepare(may_create=True)
         if self._policy.mode is BackupMode.DUMP:
             dump = partial(run_dump, self._api, task_id, self._policy.dump_command)
-            ids = [await repository.save_stream(dump) for repository in self._repositories.values()]
+            ids = [
+                await repository.save_stream(dump, hostname=self._hostname)
+                for repository in self._repositories.values()
+            ]
         else:
             ids = await self._save_or_discard(directories)
         saved = zip(self._repositories.values(), ids, strict=True)
@@ -137,7 +142,7 @@ class VolumeSaver:
             # From the parent, so that the snapshot has the owner and the mode of the volume's own directory.
             wrapper, parent_id = confined_to(path.parent, writable=False), parent_ids[name] if parent_ids else ""
             return await self._repositories[name].save_directory(
-                path.name, wrapper, is_warm_up=is_warm_up, parent_id=parent_id
+                path.name, wrapper, is_warm_up=is_warm_up, parent_id=parent_id, hostname=self._hostname
             )
 
         with unwrap_exception_group():

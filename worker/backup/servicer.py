@@ -54,7 +54,8 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
                 one.volume: await stack.enter_async_context(self._open(one, run_id, clock_error_s))
                 for one in request.repositories
             }
-            saver = VolumeSaver(api, volumes, repositories, from_proto(request.policy, BackupPolicy), self._pause_lock)
+            policy = from_proto(request.policy, BackupPolicy)
+            saver = VolumeSaver(api, volumes, repositories, policy, self._pause_lock, request.hostname)
             response = pb.SaveVolumesResponse()
             for saved in await saver.save(request.task_id):
                 fill(response.backups.add(), saved)

@@ -141,7 +141,7 @@ def _local_endpoint(
     assignment: Assignment, joined: NetworkAttachment, on: TaskNetworkAttachment
 ) -> LocalNetworkEndpoint:
     """Return a container's address and DNS names on a node-local network, with its own name first."""
-    hostname = assignment.version.task.container.hostname
+    hostname = assignment.version.task.container.hostname or assignment.hostname
     ids = short_id(assignment.id), default_task_hostname(assignment.id)
     names = (assignment.name, *joined.aliases, *ids, *([hostname] if hostname else ()))
     return LocalNetworkEndpoint(

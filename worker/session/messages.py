@@ -79,6 +79,7 @@ def _row_from_proto(task: pb.AssignedTask) -> UnresolvedAssignment:
         networks=tuple(from_proto(n, NetworkAddress) for n in task.networks),
         port_history=from_proto(task.port_history, PortHistory) if task.HasField("port_history") else None,
         required_copies={name: from_proto(copy, VolumeCopy) for name, copy in task.required_copies.items()},
+        hostname=task.hostname,
     )
 
 

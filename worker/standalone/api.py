@@ -96,7 +96,10 @@ class ContainerApi:
         """
         names_by_id = {record.id: record.name for record in self.manager.records.values()}
         names_by_id.update((task.id, task.name) for task in self._service_tasks().values())
-        return resolve_container_ref(ref, names_by_id)
+        # Programs look up their own container by their hostname. Of a replica's tasks, that is the running one.
+        named = (task.id for task in self._service_tasks().values() if ref and task.hostname == ref)
+        running = [task_id for task_id in named if (status := self.runner.status(task_id)) and status.pid]
+        return resolve_container_ref(ref, names_by_id, running)
 
     def get(self, ref: str) -> Container:
         container_id = self.find(ref)

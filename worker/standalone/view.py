@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass
 
 import msgspec
@@ -219,11 +219,12 @@ def _published_ports(task: Assignment, status: TaskStatus) -> tuple[PortBinding,
     )
 
 
-def resolve_container_ref(ref: str, names: Mapping[str, str]) -> str:
+def resolve_container_ref(ref: str, names: Mapping[str, str], with_hostname: Collection[str] = ()) -> str:
     """Resolve an id, a name, or a unique prefix of the native or Docker-format id to a container id.
 
     Args:
         names: the name of each container, by id.
+        with_hostname: the ids of the containers that have `ref` as their hostname, which counts last.
 
     Raises:
         SwarmError: NOT_FOUND; INVALID_ARGUMENT if the prefix is ambiguous.
@@ -235,6 +236,7 @@ def resolve_container_ref(ref: str, names: Mapping[str, str]) -> str:
         lambda _, name: name == wanted,
         lambda container_id, _: bool(ref) and container_id.startswith(ref),
         lambda container_id, _: bool(ref) and to_docker_id(container_id).startswith(ref),
+        lambda container_id, _: container_id in with_hostname,
     )
     for test in tests:
         found = [container_id for container_id, name in names.items() if test(container_id, name)]

@@ -178,6 +178,7 @@ class BackupPoint(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     SHRUNK_FROM_BYTES_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     created_at: _builtins.float
     """Unix time"""
@@ -186,6 +187,7 @@ class BackupPoint(_message.Message):
     node: _builtins.str
     run: _builtins.str
     shrunk_from_bytes: _builtins.int
+    hostname: _builtins.str
     def __init__(
         self,
         *,
@@ -196,10 +198,11 @@ class BackupPoint(_message.Message):
         node: _builtins.str = ...,
         run: _builtins.str = ...,
         shrunk_from_bytes: _builtins.int = ...,
+        hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "id", b"id", "is_stream", b"is_stream", "node", b"node", "run", b"run", "shrunk_from_bytes", b"shrunk_from_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "hostname", b"hostname", "id", b"id", "is_stream", b"is_stream", "node", b"node", "run", b"run", "shrunk_from_bytes", b"shrunk_from_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -750,10 +753,13 @@ class SaveVolumesRequest(_message.Message):
     POLICY_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
     NOW_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     """runs the dump command"""
     now: _builtins.float
     """the leader's Unix time"""
+    hostname: _builtins.str
+    """that of the replica"""
     @_builtins.property
     def repositories(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepositoryAccess]:
         """by volume name"""
@@ -767,10 +773,11 @@ class SaveVolumesRequest(_message.Message):
         policy: _types_pb2.BackupPolicy | None = ...,
         task_id: _builtins.str = ...,
         now: _builtins.float = ...,
+        hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["now", b"now", "policy", b"policy", "repositories", b"repositories", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "now", b"now", "policy", b"policy", "repositories", b"repositories", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -866,6 +866,7 @@ class AssignedTask(_message.Message):
     PINNED_TO_FIELD_NUMBER: _builtins.int
     PORT_HISTORY_FIELD_NUMBER: _builtins.int
     REQUIRED_COPIES_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -882,6 +883,8 @@ class AssignedTask(_message.Message):
     """
     pinned_to: _builtins.str
     """the node's id, if the task is identified within its service by node rather than by slot"""
+    hostname: _builtins.str
+    """replaces the default hostname"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.NetworkAddress]: ...
     @_builtins.property
@@ -907,10 +910,11 @@ class AssignedTask(_message.Message):
         pinned_to: _builtins.str = ...,
         port_history: _types_pb2.PortHistory | None = ...,
         required_copies: _abc.Mapping[_builtins.str, Global___VolumeCopy] | None = ...,
+        hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["port_history", b"port_history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired_reason", b"desired_reason", "desired_state", b"desired_state", "id", b"id", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "required_copies", b"required_copies", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired_reason", b"desired_reason", "desired_state", b"desired_state", "hostname", b"hostname", "id", b"id", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "required_copies", b"required_copies", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3201,6 +3201,7 @@ class Task(_message.Message):
     TOTAL_RESTARTS_FIELD_NUMBER: _builtins.int
     CRASH_TIMES_FIELD_NUMBER: _builtins.int
     OOM_TIMES_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -3230,6 +3231,7 @@ class Task(_message.Message):
     status_reason: _builtins.str
     oom_kills: _builtins.int
     total_restarts: _builtins.int
+    hostname: _builtins.str
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3280,10 +3282,11 @@ class Task(_message.Message):
         total_restarts: _builtins.int = ...,
         crash_times: _abc.Iterable[_builtins.float] | None = ...,
         oom_times: _abc.Iterable[_builtins.float] | None = ...,
+        hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

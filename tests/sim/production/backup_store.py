@@ -73,7 +73,7 @@ class BackupStore:
         return self._save("", [], started_at, is_stream=True, run="")
 
     async def save_volumes(
-        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str
+        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str, hostname: str
     ) -> list[SavedBackup]:
         is_dump, run = policy.mode is BackupMode.DUMP, f"run-{next(self._numbers)}"
         worker = self._workers[node_id]
@@ -96,7 +96,9 @@ class BackupStore:
             raise not_found(f"there is no volume {missing[0]}")
         now, contents = self._clock.now(), self._disks.contents
         return [
-            self._save(one.volume, contents[node_id, one.volume], now + number, is_stream=is_dump, run=run)
+            self._save(
+                one.volume, contents[node_id, one.volume], now + number, is_stream=is_dump, run=run, hostname=hostname
+            )
             for number, one in enumerate(repositories)
         ]
 
@@ -127,8 +129,12 @@ class BackupStore:
     async def is_empty(self, node_id: str, volume: str) -> bool:
         return not self._disks.contents[node_id, volume]
 
-    def _save(self, volume: str, data: Sequence[int], at: float, *, is_stream: bool, run: str) -> SavedBackup:
-        point = BackupPoint(id=f"{next(self._numbers):08}", created_at=at, is_stream=is_stream, run=run)
+    def _save(
+        self, volume: str, data: Sequence[int], at: float, *, is_stream: bool, run: str, hostname: str = ""
+    ) -> SavedBackup:
+        point = BackupPoint(
+            id=f"{next(self._numbers):08}", created_at=at, is_stream=is_stream, run=run, hostname=hostname
+        )
         self.points[volume].append(replace(point, size_bytes=self.sizes.get(volume, 0)))
         self.contents[point.id] = list(data)
         return SavedBackup(point=self._marked(volume)[-1], is_first=len(self.points[volume]) == 1)

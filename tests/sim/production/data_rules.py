@@ -7,6 +7,7 @@
 14. A command is refused, and a transfer fails, only for a reason that the model knows.
 15. No node is restarted during an older transfer, and no data is moved to a node that is being drained.
 16. Every operation is listed while it runs, waits for no younger backup, and ends (`ending.py`).
+18. A replica starts with the hostname under which its data was written, and shares it with no other writer.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from swarmpy.manager.store.tables import BACKUPS, NODES, SWARM_IMAGES, TASKS, UPGRADES, VOLUME_TRANSFERS
+from swarmpy.manager.store.view import cluster_spec
 from swarmpy.model.states import TaskState
 from swarmpy.model.upgrade import UpgradeState
 from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
@@ -37,12 +39,17 @@ class DataObserver(TaskObserver):
         super().attach(cluster)
         self.lineage = self._model.lineage = Lineage(cluster)
         self._checked_backups: set[str] = set()
+        self._authors: dict[int, str] = {}  # the hostname behind each write to a volume of one replica
         self._ticked_writes: dict[str, int] = {}
 
     def ticked(self) -> None:
         self._follow_transfers()
         self._check_backups()
         self.lineage.count_writes()
+        for process in self._running():
+            for volume in process.volumes if process.version.name not in SHARERS else ():
+                if not is_staging(volume) and (write := self.lineage.on_disk(process.node, volume)):
+                    self._authors.setdefault(write, process.hostname)
         self._ticked_writes = {volume: newest.last_write for volume, newest in self.lineage.newest.items()}
 
     def started(self, process: Process) -> None:
@@ -52,10 +59,28 @@ class DataObserver(TaskObserver):
         for volume in (one for one in process.volumes if not is_staging(one)):
             if not self.lineage.is_newest(process.node, volume):
                 self._check_start_without_data(process, volume)
+            else:
+                self._check_hostname(process, volume)
             self.lineage.continue_from(process.node, volume)
             self._model.data_nodes[volume] = process.node
             contents = self.cluster.disks.contents[process.node, volume]
             process.has_corrupt_data |= not self._model.corrupt_writes.isdisjoint(contents)
+
+    def _running(self) -> list[Process]:
+        processes = (process for worker in self.cluster.workers.values() for process in worker.processes.values())
+        return [process for process in processes if process.status.state is TaskState.RUNNING]
+
+    def _check_hostname(self, process: Process, volume: str) -> None:
+        """An imported archive has only files, and does not say who wrote them."""
+        if not cluster_spec(self.cluster.store.view()).has_safe_defaults:
+            return
+        beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
+        write = self.lineage.on_disk(process.node, volume)
+        author = self._authors.get(write, process.hostname)
+        if sum(other.hostname == process.hostname for other in beside) > 1:
+            self._report(f"rule 18: two tasks use {volume} as {process.hostname}")
+        elif author != process.hostname and len(beside) == 1 and write not in self._model.archives.values():
+            self._report(f"rule 18: {volume} was written as {author}, and is now used as {process.hostname}")
 
     def _check_start_without_data(self, process: Process, volume: str) -> None:
         model, newest = self._model, self.lineage.newest[volume]

@@ -20,6 +20,7 @@ from swarmpy import __version__
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import edge_pb2
 from swarmpy.clock import Clock
+from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.firewall import FirewallSettings
@@ -61,6 +62,7 @@ class Process:
     reason: str = ""
     has_corrupt_data: bool = False
     ticks: int = 0
+    hostname: str = ""
 
     @property
     def image(self) -> str:
@@ -291,6 +293,7 @@ class Worker:
                 if process.desired > TaskState.RUNNING:
                     self._stop(process)
                 elif process.desired is TaskState.RUNNING and process.status.state is TaskState.READY:
+                    process.hostname = task.hostname or default_task_hostname(task.id)
                     self._start(process, task.required_copies)
 
     def _start(self, process: Process, required: Mapping[str, pb.VolumeCopy]) -> None:

@@ -224,7 +224,7 @@ class ContainerPreparer:
             hostname = socket.gethostname()  # also on the host network, where agents identify the host by it
         # Keep an existing hostname: release 0.1.0 had another default, and programs such as RabbitMQ key their data by
         # it.
-        hostname = hostname or files.hostname() or default_task_hostname(assignment.id)
+        hostname = hostname or files.hostname() or assignment.hostname or default_task_hostname(assignment.id)
         files.save_attachment(attachment)
         hosts = (*container.hosts, *link_host_entries(assignment, files))
         domain = container.sysctls.get(DOMAIN_NAME, "")

@@ -1,0 +1,101 @@
+"""The hostname of a replica with data, which programs such as RabbitMQ write into that data. Pure.
+
+This is a safe default. The name travels with the data:
+
+    from              to                 when
+    the slot's claim  its next task      the scheduler assigns the task
+    that task         its claims         it has run
+    a claim           the next claim     a transfer has made a new copy
+    a claim           a backup           it is saved; a restore takes the name back
+
+A task without a stored name has the default one, which follows from its id. So an upgrade needs no write to adopt it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+
+from swarmpy.docker_json.identifiers import default_task_hostname
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.volumes.affinity import affinity_of, has_affinity
+from swarmpy.manager.volumes.location import implied_claims
+from swarmpy.model import features
+from swarmpy.model.hook import owner_name
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.service import Service
+from swarmpy.model.states import TaskState, UpdateOrder
+from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim
+
+
+def choose_hostname(view: StoreView, task: Task, node: Node) -> str:
+    """Return the name of the replica whose task is being assigned to a node; empty if it keeps none."""
+    version = view.get(SERVICE_VERSIONS, task.service_version_id)
+    if version is None or not task.slot or not has_affinity(version):
+        return ""
+    service = view.get(SERVICES, task.service_id)
+    is_supported = can_store_hostnames(view) and Capability.KEPT_HOSTNAMES in node.description.capabilities
+    if service is None or not is_supported or not cluster_spec(view).has_safe_defaults:
+        return ""
+    name = owner_name(service.name).casefold()
+    key = name.removeprefix(service.stack.casefold())  # what a renamed stack leaves of it
+    claims = (claim for claim in affinity_of(view, task).claims if claim.node_id == node.id or claim.is_directory)
+    for claim in sorted(claims, key=lambda claim: (claim.service != name, not claim.service.endswith(key))):
+        hostname = claimed_hostname(view, claim)
+        is_contested = not claim.service.endswith(key) and _has_other_heir(view, name, claim, hostname)
+        if hostname and not is_contested and not _would_overlap(view, service, task, node, hostname):
+            return hostname
+    # Not the container's id: a later task that looks itself up by its hostname would find this container instead.
+    return hashlib.sha256(f"hostname {task.id}".encode()).hexdigest()[:12]
+
+
+def can_store_hostnames(view: StoreView) -> bool:
+    return cluster_level(view) >= features.KEPT_HOSTNAMES
+
+
+def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
+    """Return the name under which a claim's data was last written; empty if it is unknown or cannot be stored.
+
+    That is not the name of the claim's task if an older task has outlived it, as after a failed start-first update.
+    """
+    if not can_store_hostnames(view) or not claim.task_id:
+        return claim.hostname
+    latest = view.get(TASKS, claim.task_id)
+    for service in view.find(SERVICES, "name", claim.service):
+        for task in sorted(view.find(TASKS, "place", f"{service.id}/{claim.slot}"), key=_end_time, reverse=True):
+            has_outlived = task.is_wanted if latest is None else _end_time(task) > _end_time(latest)
+            if has_outlived and any(own.id == claim.id for own in implied_claims(view, task)):
+                return _hostname(task)
+    return claim.hostname or default_task_hostname(claim.task_id)
+
+
+def _end_time(task: Task) -> float:
+    """A task that was given up on a lost node has no known end."""
+    return math.inf if task.is_wanted else 0.0 if task.state is TaskState.ORPHANED else task.status_at
+
+
+def _hostname(task: Task) -> str:
+    return task.hostname or default_task_hostname(task.id)
+
+
+def _would_overlap(view: StoreView, service: Service, task: Task, node: Node, hostname: str) -> bool:
+    """Return whether a task would run beside another of its service that has this name."""
+    is_only_delayed = bool(task.hold_until) and service.spec.update.order is UpdateOrder.START_FIRST
+    awaits_predecessor = task.desired_state is TaskState.READY and not is_only_delayed
+    return any(
+        other.is_wanted and not (awaits_predecessor and other.slot == task.slot) and _hostname(other) == hostname
+        for other in view.find(TASKS, "node_id", node.id)
+        if other.service_id == service.id
+    )
+
+
+def _has_other_heir(view: StoreView, service: str, claim: VolumeClaim, hostname: str) -> bool:
+    """Return whether another service that shares a volume has already taken the name of a removed one."""
+    return any(
+        task.hostname == hostname
+        for sharer in view.find(SERVICES, "volume", claim.source)
+        if owner_name(sharer.name).casefold() != service
+        for task in view.find(TASKS, "service_id", sharer.id)
+    )
