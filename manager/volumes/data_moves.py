@@ -277,7 +277,7 @@ def _renamed_stack_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]
             yield (
                 f"volume {mount.source} starts empty, which is right for a new stack; only if you have renamed a "
                 f"stack, its data is in {' or '.join(names[:_MAX_OTHER_STACKS])}"
-                f"{' or similar' if names[_MAX_OTHER_STACKS:] else ''}: then set that as the volume's `name` in the file"
+                f"{' or similar' if names[_MAX_OTHER_STACKS:] else ''}: set that as the volume's `name` in the file"
             )
     for service in view.all(SERVICES):
         if service.stack not in ("", stack) and (volume := renames.twin_volume(service.spec, spec)):

@@ -194,6 +194,8 @@ async def test_a_lost_swarm_is_rebuilt_from_its_target_and_key(tmp_path):
         table.write_text("in the backup")
         (data_dir(old, "shop_a") / "orders").write_text("in the backup")
         await run(old, "backup", "run")
+        (point,) = await old.client.backups.points("shop_a")
+        assert (await run(old, "exec", point.hostname, "hostname")).out.strip() == point.hostname
         table.write_text("after the backup")
         former_id = (await survivor.client.node.info()).node_id
         await run(survivor, "swarm", "leave")
@@ -220,3 +222,4 @@ async def test_a_lost_swarm_is_rebuilt_from_its_target_and_key(tmp_path):
         await swarm.running("shop_files", 1)
         assert (data_dir(new, "shop_a") / "orders").read_text() == "in the backup"
         assert table.read_text() == "after the backup"
+        assert (await run(new, "exec", point.hostname, "hostname")).out.strip() == point.hostname

@@ -21,6 +21,7 @@ from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.manager.volumes import recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.model.operation import OperationKind
+from tests.sim.production.worker import Worker
 from tests.sim.raft.planted import Patch, always
 
 _TRANSFERS = (OperationKind.MOVE, OperationKind.IMPORT, OperationKind.RESTORE)
@@ -169,6 +170,18 @@ BUGS = {
         needed={"move_volume"},
         symptom="rule 10: .* is stale",
         seed=5,
+    ),
+    "a volume's record stands still while its replica runs": Bug(
+        (Patch(Worker, "advance_uses", always(None)),),
+        needed={"roll_back_disk"},
+        symptom="rule 10: .* is stale",
+        seed=0,
+    ),
+    "a transfer drops the replica's hostname": Bug(
+        (Patch(transitions, "claimed_hostname", always("")),),
+        needed={"move_volume"},
+        symptom=r"rule \d+: .* was written as",
+        seed=0,
     ),
     "a replica starts empty if its node lacks the volume": Bug(
         tuple(Patch(module, "with_reports", _voiding_missing_claims) for module in (recorder, transitions)),
