@@ -15,7 +15,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.manager.volumes.users import active_transfer, mounted_volumes, require_stopped
+from swarmpy.manager.volumes.users import active_transfer, mounted_volumes, next_task, require_stopped
 from swarmpy.model import constraints
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.node import Node
@@ -80,7 +80,7 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     """Return the node with a replica's data or, for mounts that have no claims, with its task. None means any node."""
     version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert version is not None, "each service has its version"
-    replica = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
+    replica = next_task(service, slot)
     node_ids = affinity_of(view, replica, version).node_ids
     if (group := volume_group(view, version)) is not None:
         node_ids = group.affinity(replica).node_ids or [claim.node_id for claim in group.data]

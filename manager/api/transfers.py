@@ -26,11 +26,11 @@ from swarmpy.manager.volumes.users import (
     data_nodes,
     is_away,
     mounted_volumes,
+    next_task,
     require_stopped,
 )
 from swarmpy.model.node import Node
 from swarmpy.model.service import version_id
-from swarmpy.model.task import Task
 from swarmpy.model.volume import check_volume_name
 from swarmpy.model.volume_copy import VolumeCopy
 from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
@@ -160,7 +160,7 @@ def _mount_labels(view: StoreView, volume: str) -> Mapping[str, str]:
         for service in view.find(SERVICES, "name", claim.service):
             version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
             assert version is not None, "each service has its version"
-            replica = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=claim.slot)
+            replica = next_task(service, claim.slot)
             if mount := mounted_volumes(version, replica, Node(id=claim.node_id)).get(volume):
                 return mount.labels
     return {}

@@ -9,20 +9,18 @@ from msgspec import structs
 
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.requests import release_problem
-from swarmpy.manager.volumes.location import claims_by, expand_source, locate, newest_first
+from swarmpy.manager.volumes.location import claims_by, locate, newest_first
+from swarmpy.manager.volumes.users import claimed_mount
 from swarmpy.model.backup import barred_status_id, swarm_status_id
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.backup_target import BackupTarget, Ownership
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.node import Node
 from swarmpy.model.protection import backup_interval_s
-from swarmpy.model.service import Service, version_id
+from swarmpy.model.service import Service
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
 from swarmpy.model.volume import OWNER_LABEL
 from swarmpy.model.volume_claim import VolumeClaim
 
@@ -108,24 +106,16 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
 
     Slots that were scaled away are left out, since their data no longer changes, unless the service has no other.
     """
-    version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     name = service.name.casefold()
-    claimed = {claim.slot for claim in claims_by(view, "service", name)}
-    if version is None or not claimed:
+    if not (claimed := {claim.slot for claim in claims_by(view, "service", name)}):
         return {}
     slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
     places = (place for slot in slots or claimed for place in locate(view, name, slot).values())
     # The claim of a replica that runs on a file server's volume is void.
     claims = filter(None, (place.history[0] if slots and place.history[0].is_void else place.own for place in places))
     newest = {(claim.slot if slots else 0, claim.source): claim for claim in reversed(newest_first(claims))}
-    found = {}
-    for claim in sorted(newest.values(), key=lambda claim: (claim.slot, claim.source)):
-        task = Task(id="", service_id=service.id, spec_version=version.number, slot=claim.slot)
-        node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
-        for mount in writable_mounts(version.task):
-            if expand_source(mount.source, version, task, node) == claim.source:
-                found[claim] = mount
-    return found
+    by_slot = sorted(newest.values(), key=lambda claim: (claim.slot, claim.source))
+    return {claim: mount for claim in by_slot if (mount := claimed_mount(view, claim))}
 
 
 def _one_for_each_volume(candidates: Collection[Sequence[Covered]]) -> Iterator[Covered]:

@@ -21,11 +21,12 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
-from swarmpy.manager.volumes.location import Slot, claims_by, mounts_by_source
-from swarmpy.manager.volumes.users import VolumeUser, current_claims, mounted_volumes
+from swarmpy.manager.volumes.location import Slot, claims_by
+from swarmpy.manager.volumes.users import VolumeUser, claimed_mount, current_claims, mounted_volumes
 from swarmpy.model.constraints import SERVICE, Constraint, parse
+from swarmpy.model.mounts import is_on_one_node
 from swarmpy.model.node import Node
-from swarmpy.model.service import Service, version_id
+from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import can_run_on
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import ModeKind, RestartCondition, VolumeAffinity
@@ -134,12 +135,9 @@ def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Rep
     found: dict[Slot, set[str]] = {}
     for user in users:
         found.setdefault(user.slot, set()).update(mounted[user.task.id])
-    for claim in (claim for claim in claims if not claim.is_released):
-        for service in view.find(SERVICES, "name", claim.service):
-            version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
-            task = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=claim.slot)
-            if version is not None and claim.source in mounts_by_source(version, task, node):
-                found.setdefault(claim.owner, set()).add(claim.source)
+    for claim in claims:
+        if not claim.is_released and (mount := claimed_mount(view, claim)) and is_on_one_node(mount):
+            found.setdefault(claim.owner, set()).add(claim.source)
     return [
         Replica(service, slot, _needed_volumes(view, service, volumes) & with_data)
         for (name, slot), volumes in sorted(found.items())

@@ -28,6 +28,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
 from swarmpy.manager.volumes.location import claims_by, is_orphaned, newest_claims, newest_first
+from swarmpy.manager.volumes.users import next_task
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, version_id
@@ -265,10 +266,7 @@ class VolumeGroup:
 
     def _waits_for(self, name: str, slot: int, node_id: str) -> bool:
         """Return whether a member's slot waits for a node by its own volume affinity."""
-        service = self.services[name]
-        version = self._view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
-        task = Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
-        binding = () if version is None else affinity_of(self._view, task, version).binding
+        binding = affinity_of(self._view, next_task(self.services[name], slot)).binding
         return any(claim.node_id == node_id for claim in binding)
 
     def _is_only_node(self, node_id: str) -> bool:

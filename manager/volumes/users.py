@@ -10,8 +10,9 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_orphaned, newest_claims, with_implied
 from swarmpy.model.hook import owner_name
+from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
-from swarmpy.model.service import ServiceVersion
+from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
@@ -40,6 +41,22 @@ def mounted_volumes(version: ServiceVersion, task: Task, node: Node) -> dict[str
     mounts = (mount for mount in version.task.container.mounts if mount.type is MountType.VOLUME and mount.source)
     by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # of two mounts, the writable one counts
     return {expand_source(mount.source, version, task, node): mount for mount in by_writability}
+
+
+def claimed_mount(view: StoreView, claim: VolumeClaim) -> Mount | None:
+    """Return the mount through which the next task of a claim's slot would write to its data; None if it would not."""
+    node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
+    for service in view.find(SERVICES, "name", claim.service):
+        task = next_task(service, claim.slot)
+        if (version := view.get(SERVICE_VERSIONS, task.service_version_id)) is not None:
+            mounts = {expand_source(one.source, version, task, node): one for one in writable_mounts(version.task)}
+            return mounts.get(claim.source)
+    return None
+
+
+def next_task(service: Service, slot: int) -> Task:
+    """Return a stand-in for the task that a slot would get now."""
+    return Task(id="", service_id=service.id, spec_version=service.spec_version, slot=slot)
 
 
 def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUser]:
