@@ -85,8 +85,8 @@ def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize(
     ("level", "order"),
     # From the last release, `swarm upgrade` takes the worker first: see test_swarm_upgrade.py.
-    [(LAST_LEVEL, (0, 1)), (7, (0, 1)), (7, (1, 0)), (5, (0, 1))],
-    ids=["manager-first", "from-level-7", "from-level-7-worker-first", "from-level-5"],
+    [(LAST_LEVEL, (0, 1)), (8, (0, 1)), (7, (1, 0)), (5, (0, 1))],
+    ids=["manager-first", "from-level-8", "from-level-7-worker-first", "from-level-5"],
 )
 async def test_tasks_keep_running_while_their_nodes_are_upgraded(
     release: Path, level: int, order: tuple[int, int]
@@ -127,7 +127,7 @@ async def test_tasks_keep_running_while_their_nodes_are_upgraded(
 
 
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize("level", [LAST_LEVEL])
+@pytest.mark.parametrize("level", [features.HEADER_LIMITS - 1])  # the last release with other rules
 async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_new_rules(release: Path) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster, aiohttp.ClientSession() as session:
         node, port = cluster.manager, free_port()
@@ -190,7 +190,7 @@ NEWER_COMMANDS: Final = {
 """Commands by the feature level that they need."""
 
 
-@pytest.mark.parametrize("level", RELEASES)
+@pytest.mark.parametrize("level", [level for level in RELEASES if level < max(NEWER_COMMANDS)])
 async def test_upgraded_follower_rejects_features_its_leader_lacks(release: Path, level: int) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         follower = cluster.new_node()
