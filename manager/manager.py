@@ -8,7 +8,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import grpc.aio
 import structlog
@@ -24,6 +24,7 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager import gc_tuning
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.audit.trail import AuditTrail
+from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.port_monitor import UserPortMonitor
 from swarmpy.manager.access.quotas import check_quotas
@@ -87,6 +88,7 @@ from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
 from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.orchestrator.schedules import CronScheduler
 from swarmpy.manager.ping.pinger import NodePinger, measure_through_tunnel
+from swarmpy.manager.policy.log_reserve import may_free_space
 from swarmpy.manager.raft.api import StateMachine
 from swarmpy.manager.raft.driver import RaftThread, RaftThreadConfig
 from swarmpy.manager.raft.log.crypt import StorageCipher
@@ -100,8 +102,10 @@ from swarmpy.manager.scheduler.rebalancer import Rebalancer
 from swarmpy.manager.servers import GrpcServers
 from swarmpy.manager.settings import ManagerSettings
 from swarmpy.manager.stats.cluster_stats import ClusterStats
+from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.transfers.loop import TransferRunner
 from swarmpy.manager.transfers.node_calls import TunneledNodeCalls
 from swarmpy.manager.transfers.sources import MoveSource, Source, UploadedSource
@@ -175,7 +179,7 @@ class Manager:
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
-        recorders = (partial(track_deploys, clock), self._audit.record_changes)
+        recorders = (partial(track_deploys, clock), self._audit.record_changes, self._release_log_reserve)
         self._api_store = GuardedStore(self._store, (check_roles, check_changes, check_quotas), recorders)
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
@@ -205,6 +209,10 @@ class Manager:
     @cached_property
     def _pinger(self) -> NodePinger:
         return NodePinger(partial(measure_through_tunnel, self._settings.state_dir))
+
+    def _release_log_reserve(self, _tx: Transaction, _caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
+        if may_free_space(changes):
+            self._raft.release_reserve()
 
     def _create_supervisor(self) -> ControlLoopSupervisor:
         failure_handler = LoopFailureHandler(self._raft, self._clock)

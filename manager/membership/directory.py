@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 
 from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.store.store import Store
@@ -17,7 +17,8 @@ class RaftPeerAddressSync:
     Args:
         member_id: this manager's id, which is left out of the peers.
         initial_peers: the peers to use until the first manager row is replicated.
-        set_peers: called with all peers and the next unused member id, whenever those change.
+        set_peers: called with all peers, the next unused member id, and the former managers that this process has seen
+            removed from the swarm, whenever those change. A node that was only demoted may be promoted again.
     """
 
     def __init__(
@@ -25,10 +26,11 @@ class RaftPeerAddressSync:
         store: Store,
         member_id: int,
         initial_peers: Mapping[int, RaftPeer],
-        set_peers: Callable[[Mapping[int, RaftPeer], int], None],
+        set_peers: Callable[[Mapping[int, RaftPeer], int, Set[str]], None],
     ) -> None:
         self._store, self._member_id, self._initial_peers, self._set_peers = store, member_id, initial_peers, set_peers
-        self._published: tuple[Mapping[int, RaftPeer], int] | None = None
+        self._published: tuple[Mapping[int, RaftPeer], int, Set[str]] | None = None
+        self._seen_managers: set[str] = set()
 
     async def run(self) -> None:
         """Watch the node rows until cancelled."""
@@ -47,6 +49,8 @@ class RaftPeerAddressSync:
         peers = peers or dict(self._initial_peers)
         peers.pop(self._member_id, None)
         next_member_id = max((self._member_id, *peers)) + 1 if cluster is None else cluster.next_raft_id
-        if (peers, next_member_id) != self._published:
-            self._published = peers, next_member_id
-            self._set_peers(peers, next_member_id)
+        self._seen_managers.update(node.id for node in rows)
+        removed = {node_id for node_id in self._seen_managers if view.get(NODES, node_id) is None}
+        if (peers, next_member_id, removed) != self._published:
+            self._published = peers, next_member_id, removed
+            self._set_peers(*self._published)

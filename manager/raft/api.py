@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -89,8 +89,10 @@ class ReplicatedLog(Protocol):
     async def resign(self) -> None:
         """Step down if this member is the leader and not the only voter. The others then hold an election."""
 
-    def set_peers(self, peers: Mapping[int, RaftPeer], next_member_id: int | None = None) -> None:
-        """Replace the addresses of the other members. Members from `next_member_id` on may connect without one."""
+    def set_peers(
+        self, peers: Mapping[int, RaftPeer], next_member_id: int | None = None, removed_nodes: Set[str] = frozenset()
+    ) -> None:
+        """Replace the addresses of the other members. `check_caller` describes the other arguments."""
 
     async def snapshot(self, index: int, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> SnapshotMark:
         """Store a snapshot of the state at `index` and compact the log.

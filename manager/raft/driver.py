@@ -7,7 +7,7 @@ import functools
 import random
 import sys
 import threading
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Set
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from pathlib import Path
@@ -120,6 +120,7 @@ class RaftThread:
         self._closed_error: SwarmError | None = precondition("the log is not started: wait for start()")
         self._peers: Mapping[int, RaftPeer] = {}
         self._next_member_id: int | None = None
+        self._removed_nodes: Set[str] = frozenset()
         self._snapshot_lock = asyncio.Lock()
         self._restoring: asyncio.Task[None] | None = None
         self._is_stale = False  # a stop aborted a restore, so nothing more can be applied
@@ -187,7 +188,7 @@ class RaftThread:
         self._closed_error = None
         self._started = True
         self._thread.start()
-        self.set_peers(self._peers, self._next_member_id)
+        self.set_peers(self._peers, self._next_member_id, self._removed_nodes)
 
     async def failed(self) -> SwarmError:
         return await asyncio.shield(self._failed)
@@ -231,11 +232,19 @@ class RaftThread:
     async def resign(self) -> None:
         await self._call(RaftNode.resign)
 
-    def set_peers(self, peers: Mapping[int, RaftPeer], next_member_id: int | None = None) -> None:
+    def release_reserve(self) -> None:
+        """Let the following proposals use a part of the space that the log keeps for a full disk."""
+        if self._closed_error is None:
+            self._engine.inbox.post(RaftNodeCommand(RaftNode.release_reserve))
+
+    def set_peers(
+        self, peers: Mapping[int, RaftPeer], next_member_id: int | None = None, removed_nodes: Set[str] = frozenset()
+    ) -> None:
         """Replace the addresses of the other Raft members. May be called before `start`."""
-        self._peers, self._next_member_id = dict(peers), next_member_id
+        self._peers, self._next_member_id, self._removed_nodes = dict(peers), next_member_id, removed_nodes
         if self._started and not self._ended.done():
             self.inbound.peers, self.inbound.next_member_id = self._peers, next_member_id
+            self.inbound.removed_nodes = removed_nodes
             self._engine.inbox.post(PeerRouterCommand(lambda streams: streams.set_peers(self.inbound.peers)))
 
     async def snapshot(self, index: int, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> SnapshotMark:

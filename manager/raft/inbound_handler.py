@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Set
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 
@@ -45,18 +45,28 @@ class InboundPeerHandler:
         self.metadata = metadata
         self.peers: Mapping[int, RaftPeer] = {}
         self.next_member_id: int | None = None
+        self.removed_nodes: Set[str] = frozenset()
         self._advertised: dict[int, str] = {}  # addresses that members advertised
         self._engine, self._node, self._files = engine, node, file_thread
         self._check, self._fail, self._call = check, fail, order
         self._receiving = asyncio.Lock()
         self._receive_timeout: asyncio.Timeout | None = None  # set while a snapshot is being received
 
-    def admit(self, hello: pb.RaftHello, name: CertificateSubject) -> None:
-        """Raise SwarmError unless the caller is a known or new Raft member, and record its advertised address."""
+    def admit(self, hello: pb.RaftHello, name: CertificateSubject) -> bool:
+        """Return whether the caller is a known member, and record its address. Raises SwarmError if it is refused."""
         self._check()
-        check_caller(hello, name, self.metadata, self.peers, self.next_member_id)
+        check_caller(
+            hello,
+            name,
+            self.metadata,
+            self.peers,
+            self.next_member_id,
+            leader_id=self._engine.status.leader_id,
+            removed_nodes=self.removed_nodes,
+        )
         if hello.addr:  # record it now, so that a concurrent handshake already gets it
             self._advertised[hello.member_id] = hello.addr
+        return hello.member_id in self.peers
 
     def addresses(self) -> Mapping[int, str]:
         """Return each Raft member's `host:port` by id, preferring the address that it has advertised."""

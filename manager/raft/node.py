@@ -175,6 +175,9 @@ class RaftNode:
         self._disk_space.recheck()
         self._storage.preallocate_segment()
 
+    def release_reserve(self) -> None:
+        self._storage.release_reserve()
+
     def step(self, messages: Iterable[Message]) -> None:
         """Process messages from other members. Those that exceed the disk space or the apply backlog are dropped."""
         for message in messages:

@@ -143,6 +143,10 @@ class RaftStorage:
         """Reserve WAL space for the next `append`. Raises RESOURCE_EXHAUSTED if the disk is full."""
         self._log.reserve(entries, data_bytes, control=control)
 
+    def release_reserve(self) -> None:
+        """See `WriteAheadLog.release_reserve`."""
+        self._log.release_reserve()
+
     def append(self, entries: Sequence[Entry], hard_state: PersistentRaftState | None) -> None:
         """Append entries and the hard state to the WAL, with a single fsync."""
         self._log.append(entries, hard_state)

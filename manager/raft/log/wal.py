@@ -26,6 +26,7 @@ from swarmpy.manager.raft.types import NO_MEMBER, Entry, LogMetadata, Persistent
 DEFAULT_SEGMENT_BYTES: Final = 16 * 1024 * 1024
 CONTROL_RESERVE_BYTES: Final = 8 * fr.SECTOR_BYTES  # reserved for snapshot marks and votes when the disk is full
 _MARK_RESERVE_BYTES: Final = 4 * fr.SECTOR_BYTES  # the part only for snapshot marks, which free segments
+_RESERVE_DIVISOR: Final = 8  # the last eighth of a segment is for the writes that free a full disk
 _SPARE: Final = "next.tmp"
 _log: Final = structlog.get_logger()
 
@@ -52,6 +53,8 @@ class WriteAheadLog:
         self._tail = state.tail
         self._spare: PreallocatedWalSegment | None = None
         self._failure: LogFailedError | None = None
+        self._reserve_bytes = self._held_bytes = max(CONTROL_RESERVE_BYTES, segment_bytes // _RESERVE_DIVISOR)
+        self.release_reserve()  # a removal may have been under way, and a new leader must write before it serves
 
     @staticmethod
     def create(
@@ -154,7 +157,13 @@ class WriteAheadLog:
             SwarmError: RESOURCE_EXHAUSTED if the disk is full; nothing was changed.
         """
         payload = entries * rec.ENTRY_OVERHEAD_BYTES + data_bytes + rec.HARD_STATE_BYTES
-        self._ensure_space(self._frame_bytes(payload), _MARK_RESERVE_BYTES if control else CONTROL_RESERVE_BYTES)
+        held_bytes = self._held_bytes if self._spare is None else self._reserve_bytes
+        self._ensure_space(self._frame_bytes(payload), _MARK_RESERVE_BYTES if control else held_bytes)
+
+    def release_reserve(self) -> None:
+        """Let entries use half of this segment's remaining space, reserved or not, if no other segment can be had."""
+        free_bytes = self._segments[-1].size_bytes - self._end.offset
+        self._held_bytes = max(CONTROL_RESERVE_BYTES, min(self._reserve_bytes, free_bytes // 2))
 
     def reserve_for_mark(self, mark: SnapshotMark) -> None:
         """Reserve WAL space for recording a new snapshot. That takes two frames, which may use all of the reserved
@@ -266,7 +275,7 @@ class WriteAheadLog:
             chain=end.chain,
             sealer=self._sealer,
         )
-        size = max(self._segment_bytes, len(start) + frame_bytes + CONTROL_RESERVE_BYTES)
+        size = max(self._segment_bytes, len(start) + frame_bytes + self._reserve_bytes)
         spare = self._spare if self._spare and self._spare.size_bytes >= size else self._allocate(size)
         path = self._dir / segment_name(number, first_index)
         try:
@@ -276,7 +285,7 @@ class WriteAheadLog:
             self._disk.sync_dir(self._dir)
         except OSError as error:
             raise self.fail(path, "beginning", error) from error
-        self._spare = None
+        self._spare, self._held_bytes = None, self._reserve_bytes
         self._file.close()
         self._file = spare.file
         self._segments.append(WalSegment(path, number, first_index, spare.size_bytes))

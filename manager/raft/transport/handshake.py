@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from types import MappingProxyType
 from typing import Final
 
@@ -13,7 +13,7 @@ from swarmpy.addresses import parse_address
 from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.raft.api import RaftPeer
-from swarmpy.manager.raft.types import LogMetadata
+from swarmpy.manager.raft.types import NO_MEMBER, LogMetadata
 from swarmpy.model.states import NodeRole
 from swarmpy.security.names import CertificateSubject
 
@@ -97,21 +97,29 @@ def check_caller(
     local: LogMetadata,
     peers: Mapping[int, RaftPeer],
     next_member_id: int | None = None,
+    *,
+    leader_id: int = NO_MEMBER,
+    removed_nodes: Set[str] = frozenset(),
 ) -> None:
     """Reject a caller whose certificate does not belong to the member that it claims to be.
 
     Args:
         next_member_id: the lowest id that is unused as far as this member knows. A caller with such an id has joined
             since, and needs only a manager's certificate: it may be the only member that can bring this one up to date.
+        leader_id: the leader that this member hears. That one can bring it up to date, so other new members must wait.
+        removed_nodes: the ids of former managers that have been removed from the swarm.
 
     Raises:
-        SwarmError: PERMISSION_DENIED, or UNAVAILABLE for a member that is neither known nor new.
+        SwarmError: PERMISSION_DENIED, or UNAVAILABLE for an unknown member that is not new or must wait.
     """
     if name.cluster_id != local.cluster_id or name.role is not NodeRole.MANAGER:
         raise SwarmError(Code.PERMISSION_DENIED, f"node {name.node_id} is not a manager of this cluster")
     peer = peers.get(hello.member_id)
     if peer is None:
-        if next_member_id is not None and hello.member_id >= next_member_id:
+        if name.node_id in removed_nodes:
+            raise SwarmError(Code.PERMISSION_DENIED, f"node {name.node_id} was removed from this cluster")
+        is_new = next_member_id is not None and hello.member_id >= next_member_id
+        if is_new and leader_id in (NO_MEMBER, hello.member_id):
             return
         raise SwarmError(
             Code.UNAVAILABLE,

@@ -31,8 +31,8 @@ class LocalRaftMember(Protocol):
     @property
     def metadata(self) -> LogMetadata: ...
 
-    def admit(self, hello: pb.RaftHello, name: CertificateSubject) -> None:
-        """Raise SwarmError unless the caller is a known or new member."""
+    def admit(self, hello: pb.RaftHello, name: CertificateSubject) -> bool:
+        """Return whether the caller is a known member rather than a new one. Raises SwarmError if it is refused."""
 
     def addresses(self) -> Mapping[int, str]:
         """Return the known `host:port` of each member, by id."""
@@ -83,7 +83,8 @@ class RaftServicer:
     async def stream(self, requests: AsyncIterator[bytes], context: Any) -> None:
         """Serve one member's stream until either side ends it."""
         hello = read_hello(await _read_first(requests))
-        self._admit(hello, context)
+        if not self._admit(hello, context):
+            requests = self._while_admitted(requests, hello, context)
         addresses = {
             member_id: addr for member_id, addr in self._member.addresses().items() if member_id != hello.member_id
         }
@@ -109,9 +110,21 @@ class RaftServicer:
         """Store a snapshot from the leader and pass it to the core."""
         await receive(requests, context.write, self._member.receive_snapshot, lambda hello: self._admit(hello, context))
 
-    def _admit(self, hello: pb.RaftHello, context: Any) -> None:
+    def _admit(self, hello: pb.RaftHello, context: Any) -> bool:
         check_hello(hello, self._member.metadata)
-        self._member.admit(hello, self._peer(context))
+        return self._member.admit(hello, self._peer(context))
+
+    async def _while_admitted(
+        self, requests: AsyncIterator[bytes], hello: pb.RaftHello, context: Any
+    ) -> AsyncIterator[bytes]:
+        """Yield a new member's batches. Until it is known, check it again for each, as a leader may have appeared."""
+        is_known = False
+        async for data in requests:
+            try:
+                is_known = is_known or self._admit(hello, context)
+            except SwarmError:
+                return  # the caller redials, and gets the reason then
+            yield data
 
     async def _read(self, inbound: InboundPeerStream, requests: AsyncIterator[bytes]) -> None:
         async for data in requests:

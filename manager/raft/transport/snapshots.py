@@ -94,7 +94,7 @@ async def receive(
     requests: AsyncIterator[pb.SnapshotChunk],
     reply: Callable[[pb.InstallSnapshotResponse], Awaitable[None]],
     open_sink: Callable[[Message], AbstractAsyncContextManager[SnapshotSink | None]],
-    admit: Callable[[pb.RaftHello], None],
+    admit: Callable[[pb.RaftHello], object],
 ) -> None:
     """Receive and store a snapshot from `send`.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Set
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
@@ -26,10 +26,11 @@ class Told:
     store: Store
     directories: list[Mapping[int, RaftPeer]] = field(default_factory=list)
     next_member_id: int = 0
+    removed: Set[str] = frozenset()
 
-    def set_peers(self, peers: Mapping[int, RaftPeer], next_member_id: int) -> None:
+    def set_peers(self, peers: Mapping[int, RaftPeer], next_member_id: int, removed: Set[str]) -> None:
         self.directories.append(peers)
-        self.next_member_id = next_member_id
+        self.next_member_id, self.removed = next_member_id, removed
 
     async def put(self, *nodes: Node) -> None:
         await put(self.store, NODES, *nodes)
@@ -78,3 +79,13 @@ async def test_each_peer_change_is_published_once() -> None:
             {1: first, 3: RaftPeer("n3", "elsewhere:2377")},
             {1: first},
         ]
+
+
+async def test_a_manager_counts_as_removed_only_once_its_node_is() -> None:
+    async with telling(KNOWN) as told:
+        await told.put(manager(2), manager(3))
+        await told.put(Node(id="n3"))
+        assert told.removed == set()
+        await told.store.update(lambda tx: tx.delete(NODES, "n3"))
+        await settle()
+        assert told.removed == {"n3"}

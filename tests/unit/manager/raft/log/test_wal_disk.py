@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import random
 from pathlib import Path
@@ -13,7 +14,7 @@ from swarmpy.manager.raft.log.disk import OsDisk
 from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.log.wal import WriteAheadLog
 from swarmpy.manager.raft.types import PersistentRaftState, SnapshotMark
-from tests.support.disk import Crash
+from tests.support.disk import Crash, FakeDisk
 from tests.support.wal import (
     CONF,
     DIR,
@@ -139,3 +140,31 @@ def test_log_works_on_the_real_file_system(tmp_path: Path) -> None:
     assert [e.index for e in state.entries] == list(range(1, 30))
     assert all(p.stat().st_size == SEGMENT_BYTES for p in tmp_path.glob("*.wal"))
     assert state.hard_state == PersistentRaftState(1, 7, 28)
+
+
+def test_each_release_and_each_restart_opens_half_of_what_is_left_of_the_reserve() -> None:
+    disk, size_bytes = FakeDisk(), 1 << 20
+    disk.make_dir(DIR)
+    WriteAheadLog.create(disk, DIR, METADATA, SnapshotMark(conf=CONF), PLAIN, salt=42, segment_bytes=size_bytes)
+    log = WriteAheadLog.resume(disk, DIR, replay(disk), PLAIN, segment_bytes=size_bytes)
+
+    def kib_until_full() -> int:
+        disk.capacity_bytes, first = disk.used_bytes, log.tail.last_index
+        with contextlib.suppress(SwarmError):
+            while True:
+                log.reserve(1, 800)
+                log.append([entry(log.tail.last_index + 1, 800)])
+        return log.tail.last_index - first
+
+    assert (kib_until_full(), kib_until_full()) == (894, 0)
+    log.release_reserve()
+    log.release_reserve()  # as for each service of a stack
+    assert kib_until_full() == 64
+    log.close()
+    log = WriteAheadLog.resume(disk, DIR, replay(disk), PLAIN, segment_bytes=size_bytes)
+    assert kib_until_full() == 32
+
+    log.release_reserve()
+    disk.capacity_bytes = None
+    log.preallocate_segment()
+    assert kib_until_full() == 895, "it moves to the next segment at once, which has a whole reserve"

@@ -272,3 +272,24 @@ async def test_wrong_member_at_a_peer_address_gets_no_messages() -> None:
         with pytest.raises(SwarmError) as caught:
             await leader.raft.propose(b"x")
         assert caught.value.code is Code.UNAVAILABLE, "without it there is no quorum"
+
+
+async def test_an_unknown_member_loses_its_stream_once_there_is_a_leader() -> None:
+    async with cluster(2, SHORT_ELECTION_TIMEOUT) as running:
+        leader = await running.leader()
+        (member,) = followers(running, leader)
+        await leader.kill()
+        await until(lambda: not member.raft.status().leader_id)
+        member.raft.set_peers({leader.member_id: leader.peer}, next_member_id=3)
+        identity, hello = running.authority.identity("node7"), make_hello(LogMetadata(CLUSTER, 7), member.member_id, 1)
+        async with manager_channel(identity, member.addr) as channel:
+            call: Any = channel.stream_stream("/swarmpy.api.v1.Raft/Stream")(timeout=60)
+            await call.write(pb.RaftBatch(hello=hello).SerializeToString())
+            assert pb.RaftBatch.FromString(await call.read()).HasField("hello")
+
+            await leader.start()
+            leader.raft.set_peers({member.member_id: member.peer})
+            await until(lambda: bool(member.raft.status().leader_id))
+            await call.write(pb.RaftBatch(hello=hello).SerializeToString())
+            assert await call.read() is grpc.aio.EOF
+        assert "does not know member 7" in await stream(running, manager_channel(identity, member.addr), hello)

@@ -96,3 +96,14 @@ def test_mismatched_certificate_is_rejected(member_id: int, name: CertificateSub
     with pytest.raises(SwarmError) as caught:
         check_caller(hello(member_id), name, ME, PEERS, next_member_id=6)
     assert caught.value.code is code
+
+
+def test_a_new_member_is_admitted_only_without_another_leader_and_if_it_was_not_removed() -> None:
+    caller = (hello(6), CertificateSubject("c1", "node6", NodeRole.MANAGER), ME, PEERS, 6)
+    check_caller(*caller)
+    check_caller(*caller, leader_id=6)
+    for leader_id in (1, ME.member_id):
+        with pytest.raises(SwarmError, match="does not know member 6"):
+            check_caller(*caller, leader_id=leader_id)
+    with pytest.raises(SwarmError, match="was removed"):
+        check_caller(*caller, removed_nodes={"node6"})
