@@ -40,6 +40,7 @@ class Reason(enum.StrEnum):
     EXEC_FORMAT = "exec_format"
     INVALID_COMMAND = "invalid_command"
     HELD_BY_OTHER_TASK = "held_by_other_task"
+    DISK_HELD_BY_SERVICE = "disk_held_by_service"
     OUT_OF_MEMORY = "out_of_memory"
     OUT_OF_PROCESSES = "out_of_processes"
     UNHEALTHY = "unhealthy"

@@ -153,7 +153,7 @@ class Worker:
         servicer = ContainersServicer(api, machine.resources.memory_bytes)
         containers_pb2_grpc.add_ContainersServicer_to_server(servicer, server)
         state_dir, parts = self._node_env.state_dir, api.containers
-        images = ImageApi(parts.client, parts.images.components, state_dir / "run")
+        images = ImageApi(parts.client, parts.images.components, state_dir)
         release = partial(self._release_copies, copies)
         images_pb2_grpc.add_ImagesServicer_to_server(
             ImagesServicer(

@@ -11,7 +11,7 @@ from typing import Final
 from swarmpy.manager.orchestrator.proof import min_uptime_s
 from swarmpy.manager.orchestrator.restart import exited_on_its_own, ready_duration_s, should_restart
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
-from swarmpy.manager.orchestrator.slot import is_free
+from swarmpy.manager.orchestrator.slot import is_free, needs_space
 from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
@@ -46,6 +46,7 @@ class SlotUpdateStatus:
 
     `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready, and `is_kept` for the one whose
     task waits for the proof. `proves_at` is set while the task of an unproven version works; see `proof.py`.
+    `needs_space` is set if the slot waits for the tasks of other slots to free a full disk.
     """
 
     phase: SlotUpdatePhase
@@ -55,6 +56,7 @@ class SlotUpdateStatus:
     is_undisturbed: bool = False
     is_kept: bool = False
     proves_at: float = 0.0
+    needs_space: bool = False
 
 
 STEADY: Final = SlotUpdateStatus(SlotUpdatePhase.STEADY)
@@ -109,7 +111,8 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     if len(wanted_tasks) == 1:
         # No older task is serving, so the predecessors had to stop first. Allow for their stop grace period.
         since += context.stop_timeout_s(task for task in tasks if task.desired_reason)
-    return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, head.readiness_problem)
+    is_blocked = len(wanted_tasks) == 1 and needs_space(context, head)
+    return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, head.readiness_problem, needs_space=is_blocked)
 
 
 def prepare_grace_s(service: Service, task: Task) -> float:

@@ -37,7 +37,7 @@ from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPrepa
 from swarmpy.manager.orchestrator.restart import exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
-from swarmpy.manager.policy.update_policy import has_fallen_back, prefers_start_first
+from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, prefers_start_first
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
 from swarmpy.model.retries import is_retried
@@ -217,7 +217,7 @@ def _is_replaced_in_place(context: ServiceContext, task: Task) -> bool:
 
 def _must_make_way(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether the successor can get no further until the task has stopped."""
-    return _is_blocked_by(head, task) or (
+    return _is_blocked_by(context, head, task) or (
         _must_stop_first(context, [task], head) and _can_take_over(context, task, head)
     )
 
@@ -242,10 +242,18 @@ def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task 
     return any(_is_replaced_in_place(context, task) and (is_fallback or context.is_stop_first(task)) for task in older)
 
 
-def _is_blocked_by(head: Task, task: Task) -> bool:
-    """Return whether the successor is waiting for a port or GPU on the task's node, which forces stop-first order."""
+def _is_blocked_by(context: ServiceContext, head: Task, task: Task) -> bool:
+    """Return whether the successor waits for a port, a GPU or space on the task's node, which forces stop-first."""
     reason = head.status_reason or legacy_messages.status_reason(head.error, head.not_ready_reason)
-    return head.node_id == task.node_id and reason == Reason.HELD_BY_OTHER_TASK
+    return head.node_id == task.node_id and (reason == Reason.HELD_BY_OTHER_TASK or needs_space(context, head))
+
+
+def needs_space(context: ServiceContext, head: Task) -> bool:
+    """Return whether a rollback's new task waits for disk space that the service's other tasks hold.
+
+    An update is not worth the risk that stopping those frees too little.
+    """
+    return head.status_reason == Reason.DISK_HELD_BY_SERVICE and is_rollback(context.service)
 
 
 def _can_take_over(context: ServiceContext, task: Task, head: Task) -> bool:

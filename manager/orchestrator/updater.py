@@ -190,7 +190,8 @@ def _next_slots(
         if config.delay_s > 0:
             ends = (at + config.delay_s for at in rollout.settled_at.values())
             delayed = [end for end in ends if end > now]
-        busy = len(rollout.slots(SlotUpdatePhase.SWITCHING)) - len(overdue) + len(delayed) + len(idle)
+        switching = rollout.slots(SlotUpdatePhase.SWITCHING) - overdue
+        busy = sum(not rollout.status(slot).needs_space for slot in switching) + len(delayed) + len(idle)
         capacity = max(0, config.parallelism - busy)
         if delayed and len(outdated) > capacity:
             wakes.append(min(delayed))

@@ -16,6 +16,7 @@ from scripts.cluster.node import ROOT, STOP_TASKS, Node
 from scripts.cluster.polling import until
 from swarmpy.addresses import CONTROL_PORT, Address
 from swarmpy.client import Client
+from swarmpy.daemon.full_disk import unmount_run_directory
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster import ClusterSpec, JoinTokens
 from swarmpy.model.node import Node as NodeRow
@@ -232,6 +233,7 @@ class Cluster:
         """Kill any remaining processes, remove the nodes' files, and close the network."""
         for node in self.nodes:
             node.power_off()
+            unmount_run_directory(str(node.state_dir))
             if (keep := os.environ.get(KEEP_LOGS_VARIABLE)) and node.log_path.exists():
                 Path(keep).mkdir(parents=True, exist_ok=True)
                 shutil.copy(node.log_path, Path(keep) / f"{node.address}-{node.name}.log")

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from swarmpy import __version__
-from swarmpy.daemon import access, needrestart, publish_drivers
+from swarmpy.daemon import access, full_disk, needrestart, publish_drivers
 from swarmpy.daemon.containerd import DRIVERS
 from swarmpy.daemon.node_file import DockerSocket, NodeConfigFile, normalize_device_path, read_node_file
 from swarmpy.daemon.settings import ISOLATED_PYTHON, Settings
@@ -204,6 +204,8 @@ def main() -> NoReturn:
         sys.stdout.write(f"swarmpyd {__version__}\n")
         sys.exit(0)
     needrestart.install_exception(proc.read(os.getpid(), "cgroup").decode(errors="replace"))
+    if os.geteuid() == 0:
+        full_disk.prepare(settings.state_dir)
     settings.arguments = json.dumps(sys.argv[1:])
     libc = ctypes.CDLL(None, use_errno=True)
     # Survives exec. Tasks whose task host is killed then become children of the supervisor, which learns

@@ -18,7 +18,7 @@ def delete_all(directory: str) -> str:
             for name in directories:
                 os.rmdir(os.path.join(parent, name))
         if os.path.ismount(directory):
-            _unmount(directory)
+            unmount(directory)
         os.rmdir(directory)
     except FileNotFoundError:
         return ""
@@ -27,7 +27,7 @@ def delete_all(directory: str) -> str:
     return ""
 
 
-def _unmount(directory: str) -> None:
+def unmount(directory: str) -> None:
     # This process is about to exit, so the memory that ctypes takes no longer matters.
     import ctypes
 

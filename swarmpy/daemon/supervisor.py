@@ -14,6 +14,7 @@ from swarmpy.daemon.api_sockets import ApiSockets
 from swarmpy.daemon.child import STOPPED, ChildProcess
 from swarmpy.daemon.container_shutdown import ContainerShutdown
 from swarmpy.daemon.descriptor_store import DescriptorStore
+from swarmpy.daemon.full_disk import unmount_run_directory
 from swarmpy.daemon.handover import SOCKET as HANDOVER_SOCKET
 from swarmpy.daemon.handover import SocketHandoverSender, take_over
 from swarmpy.daemon.installation import WATCHDOG_MODULE, find_installation
@@ -286,6 +287,7 @@ class Supervisor:
         if self._stop_tasks:
             self._sockets.close()
             self._descriptors.close()
+            unmount_run_directory(self._state.path)
             return None
         detached = {f"{_PORT_PREFIX}/{name}": fd for name, fd in self._sockets.detach_all().items()}
         stored = self._descriptors.detach_all(with_key=self.is_restarting)

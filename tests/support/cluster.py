@@ -45,6 +45,7 @@ class TaskBehavior(enum.Enum):
     NEEDS_ROOM = "needs room"
     NEEDS_ADDRESS = "needs address"
     NEEDS_PORT = "needs port"
+    NEEDS_SPACE = "needs space"
     NEVER_READY = "never ready"
     NOT_LISTENING = "not listening"
     FAILS_SMOKE_TEST = "fails smoke test"
@@ -174,6 +175,12 @@ class FakeWorkers:
             return task
         if state is TaskState.READY and self.script(task) is TaskBehavior.NEVER_PREPARED:
             return task if task.not_ready_reason else msgspec.structs.replace(task, not_ready_reason="no answer")
+        if state is TaskState.READY and self.script(task) is TaskBehavior.NEEDS_SPACE:
+            there = self.view().find(TASKS, "node_id", task.node_id)
+            if any(other.state is TaskState.RUNNING and other.spec_version != task.spec_version for other in there):
+                reason = Reason.DISK_HELD_BY_SERVICE.value
+                return msgspec.structs.replace(task, not_ready_reason="no space left", status_reason=reason)
+            task = msgspec.structs.replace(task, not_ready_reason="", status_reason="")
         if state is TaskState.READY and self.script(task) is TaskBehavior.NEEDS_PORT:
             there = self.view().find(TASKS, "node_id", task.node_id)
             if any(other.occupies_node for other in there if other.id != task.id):

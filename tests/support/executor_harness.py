@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.model.node import Platform
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
@@ -19,6 +20,7 @@ from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
 from swarmpy.worker.executor.container.apparmor import DefaultAppArmorProfile
 from swarmpy.worker.executor.container.chroot import ImageDirectory
 from swarmpy.worker.executor.container.executor import ContainerExecutor
+from swarmpy.worker.executor.container.full_disk import FullDiskRelief
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
@@ -140,6 +142,7 @@ class ExecutorHarness:
             images=self.images,
             preparer=preparation,
             teardown=self.ending,
+            relief=FullDiskRelief(DiskReserve(str(state)), self.images, self.directories, tuple),
             directories=self.directories,
             logs=self.logs,
             outputs=self.outputs,

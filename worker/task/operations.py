@@ -368,6 +368,9 @@ class TaskOperations:
         # on a full disk.
         if tracked.unsaved and tracked.assignment.local:
             self.save(tracked)
+        elif tracked.unsaved and tracked.acknowledged:
+            # The manager has the status, and the release may free the disk. An outdated record could rerun the task.
+            self._journal.remove(tracked.id)
         elif tracked.unsaved and not tracked.removed:
             self._journal.save(tracked.to_record())
             tracked.unsaved = False
@@ -376,6 +379,8 @@ class TaskOperations:
             await executor.release(tracked.assignment, tracked.status.host_ports if tracked.has_ports else ())
         self.resources.release(tracked.id)
         tracked.released = True
+        if tracked.unsaved and not tracked.removed:
+            self.save(tracked)
 
     async def _remove(self, tracked: TrackedTask) -> None:
         if self._keep_log is not None and not tracked.assignment.local:

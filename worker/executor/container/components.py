@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.docker_json.identifiers import layer_file
 from swarmpy.errors import SwarmError
@@ -33,6 +34,7 @@ from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
 from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.features import detect_features
+from swarmpy.worker.executor.container.full_disk import FullDiskRelief
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.protocols import ContainerOutputRetainer, TaskNetworking
@@ -216,6 +218,7 @@ class ContainerSubsystem:
             images=self.images,
             preparer=self.preparer,
             teardown=self._make_teardown(networks, files, directories, logs, outputs, cgroups),
+            relief=FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks),
             directories=directories,
             logs=logs,
             outputs=outputs,

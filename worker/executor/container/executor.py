@@ -24,6 +24,7 @@ from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
 from swarmpy.worker.executor.container.bindings import PortReservations
 from swarmpy.worker.executor.container.exit_watcher import ContainerExitWatcher
 from swarmpy.worker.executor.container.files import ContainerFiles
+from swarmpy.worker.executor.container.full_disk import FullDiskRelief, is_out_of_space
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ContainerOutputRetainer, ImageProvider
@@ -63,6 +64,7 @@ class ContainerExecutor:
         images: ImageProvider,
         preparer: ContainerPreparer,
         teardown: ContainerTeardown,
+        relief: FullDiskRelief,
         directories: TaskDirectories,
         logs: LogStore,
         outputs: ContainerOutputRetainer,
@@ -81,6 +83,7 @@ class ContainerExecutor:
         self._images = images
         self._preparer = preparer
         self._teardown = teardown
+        self._relief = relief
         self._directories = directories
         self._logs = logs
         self._outputs = outputs
@@ -123,7 +126,13 @@ class ContainerExecutor:
 
     async def prepare(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
         async with self._teardown.task_lock(assignment.id):
-            return await self._prepare(assignment, held)
+            await self._relief.refill()
+            try:
+                return await self._prepare(assignment, held)
+            except SwarmError as error:
+                if assignment.local or not is_out_of_space(error):
+                    raise
+                raise await self._relief.explain(assignment, error) from error
 
     async def _prepare(self, assignment: Assignment, existing_ports: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
         container = assignment.version.task.container
@@ -291,7 +300,12 @@ class ContainerExecutor:
     ) -> ProbeResult:
         files = self._files(assignment.id)
         if check.kind in (HealthCheckKind.COMMAND, HealthCheckKind.SHELL):
-            return await self._probes.run(assignment.id, files, check)
+            try:
+                return await self._probes.run(assignment.id, files, check)
+            except SwarmError as error:
+                if is_out_of_space(error):  # that says nothing about the task, and no successor could start
+                    raise SwarmError(Code.UNAVAILABLE, error.message) from error
+                raise
         attachment = files.attachment()
         address = attachment.address if attachment is not None and attachment.address else self._data_addr
         return await probe(check, address, attachment.netns if attachment is not None else "")
@@ -317,11 +331,18 @@ class ContainerExecutor:
             self._reopen_log(assignment)
         await self._teardown.release(assignment.id)
         await self._aborted_starts.ensure_rolled_back(assignment.id)
+        await self._relief.after_release(assignment, was_stopped=assignment.id in self._signalled)
         self._release_ports(assignment, host_ports)
         self._forget(assignment.id)
 
     async def remove(self, task_id: str) -> None:
-        await self._teardown.remove(task_id)
+        try:
+            await self._teardown.remove(task_id)
+        except SwarmError as error:
+            if not is_out_of_space(error):
+                raise
+            await self._relief.unblock_removal(task_id)
+            await self._teardown.remove(task_id)
         self._forget(task_id)
 
     def image_config(self, task_id: str) -> ImageConfig | None:
@@ -339,6 +360,7 @@ class ContainerExecutor:
 
     async def sweep(self, is_known: Callable[[str], bool]) -> None:
         await self._teardown.sweep(is_known)
+        await self._relief.refill()
 
     def _forget(self, task_id: str) -> None:
         self._configs.pop(task_id, None)

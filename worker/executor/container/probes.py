@@ -16,6 +16,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
+from swarmpy.worker.executor.container.full_disk import is_out_of_space
 from swarmpy.worker.executor.container.protocols import TasksClient
 from swarmpy.worker.executor.container.start_errors import translate_start_error
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
@@ -145,6 +146,8 @@ class ExecProber:
         except SwarmError as error:
             if error.code is Code.UNAVAILABLE:
                 raise _RuntimeUnavailableError(error.code, error.message) from error
+            if is_out_of_space(error):
+                raise
             return ProbeResult(False, f"the check could not be run: {translate_start_error(error).message}")
         text = f"the check exited with code {exited.status}" if exited.status else ""
         return ProbeResult(exited.status == 0, text, code=exited.status)

@@ -12,7 +12,7 @@ step [N]                              plan, and everyone else's work, N times; p
 settle                                until nothing happens any more
 move SLOT NODE                        the running task of a slot is to go to a node
 does PLACE.VERSION WHAT               script: serve fail complete reject never-ready never-prepared preparing needs-room
-                                      needs-address needs-port not-listening fails-smoke-test hang-on-stop
+                                      needs-address needs-port needs-space not-listening fails-smoke-test hang-on-stop
                                       (`*` is any); or @NODE
 end PLACE[.VERSION] STATE             the running task of a slot, or of a node, ends by itself
 wait SECONDS                          time passes

@@ -203,6 +203,19 @@ async def test_full_disk_rejects_before_start_and_delays_release() -> None:
         assert journal.records["ran"].status.state is TaskState.COMPLETE
 
 
+async def test_full_disk_delays_a_release_only_until_the_manager_has_the_status() -> None:
+    journal = FullJournal()
+    async with runner_harness(journal=journal) as harness:
+        await harness.put(assignment("ran"))
+        journal.full = SwarmError(Code.RESOURCE_EXHAUSTED, "cannot write the task journal: no space left")
+        harness.executor.exit("ran", 0)
+        await settle()
+        await harness.acknowledge_all()
+        await harness.clock.advance(20.0)
+        assert "release ran" in harness.executor.calls
+        assert "ran" not in journal.records, "the next worker must not take the task for unfinished"
+
+
 async def test_full_disk_does_not_block_a_removed_task() -> None:
     journal = FullJournal()
     async with runner_harness(journal=journal) as harness:

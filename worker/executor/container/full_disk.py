@@ -1,0 +1,120 @@
+"""Starting and removing containers on a full disk.
+
+A rollback of the service that has filled the disk would wait for itself, so it goes like this:
+
+    the new task cannot be prepared     it reports DISK_HELD_BY_SERVICE, and keeps trying
+    the leader stops the old task       although its successor is not ready
+    the old task is released            its layer is emptied; if the data is in a volume, the node's reserve helps out
+    the new task starts
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from swarmpy.daemon.full_disk import DiskReserve
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.states import TaskState
+from swarmpy.reasons import Reason
+from swarmpy.trees import ignore_error, remove_contents
+from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.fairness import run_tree_operation
+from swarmpy.worker.executor.container.files import ContainerFiles
+from swarmpy.worker.executor.container.protocols import ImageProvider
+from swarmpy.worker.executor.directories import TaskDirectories
+
+LARGE_BYTES: Final = 32 << 20
+LARGE_FILES: Final = 1000
+"""A task that holds less than these is not why the disk is full, so it neither makes way nor loses its files."""
+_log: Final = structlog.get_logger()
+
+
+def is_out_of_space(error: SwarmError) -> bool:
+    """Return whether an error quotes ENOSPC, for which containerd and runc have no code."""
+    return "no space left" in error.message.lower()
+
+
+class FullDiskRelief:
+    """Frees space as tasks stop, and keeps the node's reserve filled. `tasks` returns the node's tasks."""
+
+    def __init__(
+        self,
+        reserve: DiskReserve,
+        images: ImageProvider,
+        directories: TaskDirectories,
+        tasks: Callable[[], Iterable[Assignment]],
+    ) -> None:
+        self._reserve, self._images, self._directories, self._tasks = reserve, images, directories, tasks
+
+    async def refill(self) -> None:
+        try:
+            await asyncio.to_thread(self._reserve.refill)
+        except OSError as error:
+            _log.warning("disk_reserve_not_refilled", error=str(error))
+
+    async def explain(self, task: Assignment, error: SwarmError) -> SwarmError:
+        """Return the error with which a service task waits for space. Its reason says if the service holds much."""
+        paths: list[Path] = []
+        for other in list(self._tasks()):
+            if other.service_id == task.service_id and other.id != task.id and other.desired_state is TaskState.RUNNING:
+                paths += await self._layer(other.id) + await run_tree_operation(self._writable_mounts, other.id)
+        reason = Reason.DISK_HELD_BY_SERVICE if await run_tree_operation(_is_large, paths) else Reason.NONE
+        return SwarmError(Code.RESOURCE_EXHAUSTED, error.message, retryable=True, reason=reason)
+
+    async def after_release(self, task: Assignment, *, was_stopped: bool) -> None:
+        """Free the space of a service task, which never runs again, but would keep its layer for the task history.
+
+        Args:
+            was_stopped: it did not exit by itself. A crash loop must not use up the reserve.
+        """
+        if task.local or not await asyncio.to_thread(self._reserve.is_disk_full):
+            return
+        if await run_tree_operation(_is_large, await self._layer(task.id)):
+            await self._empty_layer(task.id)
+        if was_stopped and task.desired_state >= TaskState.SHUTDOWN:
+            await asyncio.to_thread(self._reserve.release, 1 / 4)
+
+    async def unblock_removal(self, task_id: str) -> None:
+        """Free the space that containerd needs to record the removal of a container."""
+        await self._empty_layer(task_id)
+        await asyncio.to_thread(self._reserve.release, 1 / 16)
+
+    async def _empty_layer(self, task_id: str) -> None:
+        for directory in await self._layer(task_id):
+            _log.warning("layer_emptied_on_full_disk", task=task_id)
+            await run_tree_operation(remove_contents, directory, ignore_error)
+
+    async def _layer(self, task_id: str) -> list[Path]:
+        """Return the host directories of a container's own files. Drivers with block devices have none."""
+        try:
+            mounts = await self._images.mounts(task_id)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+            return []
+        return [Path(directory) for mount in mounts if (directory := mount.writable_directory)]
+
+    def _writable_mounts(self, task_id: str) -> list[Path]:
+        mounts = (ContainerFiles(self._directories.task_dir(task_id)).spec() or {}).get("mounts", ())
+        return [Path(mount["source"]) for mount in mounts if mount["type"] == "bind" and "ro" not in mount["options"]]
+
+
+def _is_large(directories: Iterable[Path]) -> bool:
+    """Return whether the trees together reach either limit. At most `LARGE_FILES` entries are read."""
+    pending, files, size_bytes = list(directories), 0, 0
+    while pending:
+        with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:  # a running task changes its files
+            for entry in entries:
+                files, size_bytes = files + 1, size_bytes + 512 * entry.stat(follow_symlinks=False).st_blocks
+                if files >= LARGE_FILES or size_bytes >= LARGE_BYTES:
+                    return True
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(Path(entry.path))
+    return False
