@@ -1,6 +1,6 @@
 """Archives the state of a small cluster of this release, so that tests can check that later releases load it.
 
-    python -m scripts.keep_state tests/testdata/states/level-8.tar.xz
+    python -m scripts.keep_state tests/testdata/states/level-9.tar.xz
 
 The archive contains `node/`, the manager's state directory after a clean stop; `rows.json`, every row as this release
 read it, including default values; and `saved.snap`, a snapshot saved with the CLI. From level 6 on it also contains
@@ -49,7 +49,7 @@ STATE_ROOT: Final = Path("/tmp/swarmpy-kept")
 
 CERT_LIFETIME_S: Final = 20 * 365 * 86400.0
 """The node certificate lasts as long as the root CA, so that the archived node can still start years later."""
-TRANSIENT_FILES: Final = ("run", "lock")
+TRANSIENT_FILES: Final = ("run", "lock", "reserve")
 """Entries of the state directory that are meaningless after a stop."""
 
 NEEDED: Final = ("containers", "mesh", "haproxy", "named", "pebble", "restic", "rsync")
@@ -61,8 +61,10 @@ async def main(archive: Path) -> None:
     STATE_ROOT.mkdir()
     spec = ClusterSpec(node_cert_expiry_s=CERT_LIFETIME_S, mesh=MeshSpec(port=4700))
     cluster = InstalledCluster(spec, Namespaces(), STATE_ROOT)
+    supervising = asyncio.create_task(cluster.supervise())  # a node blocks once too many notifications are unread
     try:
         _start_nodes(cluster)
+        cluster.stopped.update(cluster.nodes)  # so a node that is powered off stays off
         await cluster.form()
         try:
             await populate(cluster)
@@ -74,6 +76,7 @@ async def main(archive: Path) -> None:
         _check_coverage(state)
         _pack(cluster.manager, state, archive)
     finally:
+        supervising.cancel()
         await asyncio.to_thread(cluster.discard)
         shutil.rmtree(STATE_ROOT)
 
@@ -93,10 +96,11 @@ def _start_nodes(cluster: InstalledCluster) -> None:
 
 
 def _link_programs(directory: Path) -> Path:
-    """Return the nodes' whole PATH. One of them is told to reboot, so it must not find the real systemctl."""
+    """Return the nodes' whole PATH. They reboot and manage firewalls, so they must not find the real programs."""
     directory.mkdir()
-    (directory / "systemctl").write_text("#!/bin/sh\n")
-    (directory / "systemctl").chmod(0o755)
+    for program in ("systemctl", "ufw"):
+        (directory / program).write_text("#!/bin/sh\n")
+        (directory / program).chmod(0o755)
     for program in needs.BASE_PROGRAMS.union(*(needs.NEEDS[name].programs for name in needs.expand(NEEDED))):
         if path := needs.locate(program):
             (directory / program).symlink_to(path)

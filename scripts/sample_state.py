@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import json
 import shlex
+import shutil
 import socket
 import struct
 import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +27,15 @@ from swarmpy import __version__
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.service import RegistryAuth, SourceRevision
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, NetworkAttachment, Placement, ServiceSpec, TaskSpec
+from swarmpy.model.spec import (
+    STACK_LABEL,
+    ContainerSpec,
+    FileReference,
+    NetworkAttachment,
+    Placement,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.bind import PRIMARY, ZONE, credentials, named_command, new_key, write_zones
@@ -67,6 +76,20 @@ NAT: Final = (
 )
 FIREWALL: Final = "add table inet own; add chain inet own forward { type filter hook forward priority 0; policy drop; }"
 STACK_FILE: Final = "services: {idle: {command: /bin/sleep 1000, deploy: {replicas: 0}, x-swarmpy: {runtime: process}}}"
+INPUT_FIREWALL: Final = (
+    "add table inet own; add chain inet own input { type filter hook input priority 0; policy drop; }; "
+    "add rule inet own input accept"
+)
+PROJECT_FILE: Final = """\
+services:
+  pages:
+    image: pause:1
+    stop_signal: SIGKILL
+    environment: [VERSION=$VERSION]
+    configs: [settings]
+    deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
+configs: {settings: {file: ./pages/index.html}}
+"""
 SETUP_COMMANDS: Final = (
     "node update --label-add zone=a node1",
     "network create --attachable --label tier=back back",
@@ -104,6 +127,9 @@ SETUP_COMMANDS: Final = (
     " --log-driver syslog --log-opt syslog-address=udp://127.0.0.1:5514 --network hidden"
     " --mount type=volume,source=remote,target=/remote,volume-driver=plugin,volume-opt=size=1g"
     " --mount type=volume,source=kept,target=/part,volume-subpath=part pause:1",
+    "secret create uploaded {root}/pause.tar",
+    "secret create variable {root}/client-secret",
+    "service create -d --name variables --resolve-image never --replicas 0 --secret source=variable,env=KEY pause:1",
     "service create -d --process --name everywhere --mode global -- /bin/sleep 1000",
     "service create -d --process --name job --mode replicated-job --replicas 2 --max-concurrent 1 -- /bin/true",
     "service create -d --process --name job-everywhere --mode global-job -- /bin/true",
@@ -118,14 +144,15 @@ SETUP_COMMANDS: Final = (
     "service create -d --process --name deaf --publish 8083:8000 -- /bin/sleep 1000",
     # Without an ACME email, no CA is contacted.
     "swarm update --route-http-port 8880 --route-https-port 8443 --route-constraint node.labels.zone==a"
-    " --route-trusted-proxy 10.0.9.0/24 --route-access-log",
+    " --route-trusted-proxy 10.0.9.0/24 --route-access-log --route-large-headers",
     "service create -d --process --name routed --constraint node.labels.zone==nowhere --tls internal"
     " --route shop.example/api:8000,strip-prefix,redirect-from=old.example,allow=10.0.0.0/8,hsts,timeout=5s"
     " --route secure.example/app:8443,scheme=https,sticky,http2=false,strip-prefix,keep-redirects"
     " --route plain.example:8000,tls=off,maintenance -- /bin/sleep 1000",
     "service create -q --process --name canary --publish 8081:8000/http --ready-cmd true --update-monitor 1s"
     " --before-update /bin/true --before-update-timeout 1m --update-deadline 1h --update-canary 1"
-    " --update-canary-weight 5% --update-promote 5s --update-max-errors 2% --update-max-latency 1s -- /bin/sleep 1000",
+    " --update-canary-weight 5% --update-promote 5s --update-max-errors 2% --update-max-latency 1s"
+    " -- /bin/sh -c 'exec busybox httpd -f -p $PORT'",
     "service update -q --env-add VERSION=2 canary",
     "service update -q --env-add VERSION=3 --update-promote manual --update-max-errors none"
     " --update-max-latency none canary",
@@ -172,7 +199,7 @@ CREATE_MEMBERS: Final = (
 )
 """The third member finds no node, so updates wait for it."""
 BACKUP_COMMANDS: Final = (
-    f"backup target add --quiet main {{root}}/{BACKUPS}",
+    f"backup target add --quiet --keep-state 7300d main {{root}}/{BACKUPS}",
     f"service create -q --name ledger {CONTAINER} --label {STACK_LABEL}=shop"
     " --mount source=ledger,target=/data,volume-label=made=before --backup-schedule '0 3 29 2 *'"
     " --backup-keep 7300d --backup-mode live --backup-target main pause:1",
@@ -226,7 +253,11 @@ PASSWORD: Final = RegistryAuth(registry="registry.example:5000", username="someb
 WITH_PASSWORD: Final = ServiceSpec(
     name="private",
     task=TaskSpec(
-        container=ContainerSpec(image="registry.example:5000/app:1", open_stdin=True),
+        container=ContainerSpec(
+            image="registry.example:5000/app:1",
+            open_stdin=True,
+            secrets=(FileReference("uploaded", "/files", archive_part=1),),
+        ),
         networks=(NetworkAttachment(target="back", driver_options={"option": "value"}),),
         placement=Placement(constraints=("node.labels.zone==nowhere",)),
     ),
@@ -244,6 +275,9 @@ async def populate(cluster: Cluster) -> None:
     """Create objects of every kind, some in a Raft snapshot and the rest in the log after it."""
     node, root = cluster.manager, cluster.root
     await _write_files(cluster)
+    await node.cli("swarm", "update", "--defaults", "docker")  # until `_deploy_project`
+    await _rename(cluster, cluster[1], "former")
+    await _rename(cluster, cluster[1], "node2")
     await _upgrade(node, root)
     await _run_commands(node, SPARE_NODE_COMMANDS)
     await _run_commands(node, SETUP_COMMANDS)
@@ -255,16 +289,20 @@ async def populate(cluster: Cluster) -> None:
     await _add_plugin_volume(node, root)
     await _add_swarm_images(node)
     await _back_up_and_move(cluster)
+    await _lose_data(cluster)
     await _wait_for_member(node)
     await _begin_rebalance(node)
     await _take_port(cluster)
+    await _deploy_project(node, root)
     await until(lambda: _has_replicas(node, RUNNING), what="the services are running")
     await until(lambda: _has_alerts(node), what="an alert is stored")
     await _compact_log(node)
     await _run_commands(node, POST_SNAPSHOT_COMMANDS)
     await until(lambda: _has_replicas(node, RUNNING), what="the services are running again")
     await node.cli("service", "scale", "files=1")  # waits for the task with the new secret
+    await _report_firewalls(cluster)
     await _begin_reboot(node, cluster[2])
+    await node.cli("swarm", "update", "--firewall=false")  # the node that is down keeps its report
     await node.cli("swarm", "ca", "--rotate", "--disconnect-users", "--detach")  # waits for that node
     for volume in await node.client.volumes.list():
         if not volume.driver:
@@ -301,6 +339,15 @@ def _build_pause_binary() -> bytes:
     return magic + header + struct.pack("<IIQQQQQQ", 1, 5, 0, top, top, size, size, 4096) + MACHINE_CODE
 
 
+async def _rename(cluster: Cluster, node: Node, hostname: str) -> None:
+    async def is_recorded() -> bool:
+        return any(row.name == hostname for row in await cluster.list_nodes())
+
+    node.name = hostname
+    await node.restart()
+    await until(is_recorded, what="the node has its new name")
+
+
 async def _upgrade(node: Node, root: Path) -> None:
     """Upgrade to another build of this same release."""
     archive = make_release(root / "rebuilt", __version__, code="# rebuilt")
@@ -313,27 +360,32 @@ async def _add_issuer(node: Node) -> None:
         await _run_commands(node, SSO_COMMANDS)
 
 
-async def _order_certificate(node: Node, root: Path) -> None:
-    """Place an ACME order that stays open, because the CA delays its validation for years."""
+def _serving_ca(node: Node, root: Path) -> AbstractAsyncContextManager[Path]:
+    """Run an ACME CA whose orders stay open, because it delays their validation for years."""
     pem, config = str(root / "server.pem"), root / "pebble.json"
     settings = {"listenAddress": f"127.0.0.1:{CA_PORT}", "certificate": pem, "privateKey": pem, "httpPort": 8880}
     config.write_text(json.dumps({"pebble": settings}))
     delayed = ("env", "PEBBLE_VA_SLEEPTIME=1000000000", "PEBBLE_WFE_NONCEREJECT=0")
-    async with _serving(node, CA_PORT, *delayed, "pebble", f"-config={config}", "-dnsserver=127.0.0.1:1") as output:
+    return _serving(node, CA_PORT, *delayed, "pebble", f"-config={config}", "-dnsserver=127.0.0.1:1")
+
+
+async def _order_certificate(node: Node, root: Path) -> None:
+    async with _serving_ca(node, root) as output:
         await _run_commands(node, ACME_COMMANDS)
         await until(lambda: "/chalZ/" in output.read_text(), what="the order is placed")
     await until(lambda: "certificate_failed" in node.log(), what="the CA is missed")
 
 
 async def _set_dns_provider(node: Node, root: Path) -> None:
-    """Set a DNS provider, and stop it once it has been checked."""
+    """Set a DNS provider, and stop it once it has been checked and holds the challenge of an order."""
     key, directory = new_key(), root / "bind"
     directory.mkdir()
     write_zones(directory, "", "")
     (root / "dns").write_bytes(credentials(key) + f"name_servers={PRIMARY}".encode())
-    async with _serving(node, 53, *named_command(directory, key)) as output:
+    async with _serving(node, 53, *named_command(directory, key)) as output, _serving_ca(node, root) as ca:
         await _run_commands(node, DNS_COMMANDS)
         await until(lambda: output.read_text().count("deleting an RR") >= 2, what="the provider is checked")
+        await until(lambda: "/chalZ/" in ca.read_text(), what="the challenge is published")
 
 
 async def _use_token(node: Node) -> None:
@@ -378,6 +430,48 @@ async def _back_up_and_move(cluster: Cluster) -> None:
     await asyncio.to_thread(Path(volume.mountpoint, "saved").write_text, BACKED_UP)
     await _run_commands(node, TRANSFER_COMMANDS)
     await _run_commands(node, FAILING_COMMANDS, statuses=(1,))
+
+
+async def _lose_data(cluster: Cluster) -> None:
+    """Delete a replica's volume behind node2's back, while the manager has another volume with that name."""
+    node, worker = cluster.manager, cluster[1]
+    create = f"service create -q --name bereft {CONTAINER} --volume-affinity require --mount src=lost,dst=/data pause:1"
+    await _run_commands(node, (*_while_paused("node1", [create]), "service scale bereft=0", "volume create lost"))
+    await asyncio.to_thread(Path((await node.client.volumes.get("lost")).mountpoint, "data").write_text, "other")
+    await asyncio.to_thread(shutil.rmtree, Path((await worker.client.volumes.get("lost")).mountpoint).parent)
+    await node.cli("service", "scale", "-d", "bereft=1")
+
+    async def offers_the_other_copy() -> bool:
+        return "adopt" in (await node.cli("alert", "issues", "--format", "json", check=False)).out
+
+    await until(offers_the_other_copy, what="the data is missed")
+
+
+async def _deploy_project(node: Node, root: Path) -> None:
+    """Deploy a Git repository with the safe defaults, then one of its services, and undo that."""
+    (pages := root / "project/pages").mkdir(parents=True)
+    (pages / "index.html").write_text("hello")
+    (file := pages.with_name("compose.yaml")).write_text(PROJECT_FILE)
+    git = ("git", "-C", str(file.parent), "-c", "user.name=Anna", "-c", "user.email=anna@shop.example")
+    for arguments in (("init", "-q"), ("add", "."), ("commit", "-qm", "Add the site")):
+        await asyncio.to_thread(subprocess.run, [*git, *arguments], check=True)
+    await node.cli("swarm", "update", "--defaults", "safe")
+    deploy = ("stack", "deploy", "--resolve-image", "never", "-c", str(file), "site")
+    await node.cli(*deploy, environ={"VERSION": "1"})
+    await node.cli(*deploy, "pages", environ={"VERSION": "2"})
+    await node.cli("stack", "rollback", "site")
+
+
+async def _report_firewalls(cluster: Cluster) -> None:
+    """Have the nodes manage ufw. Each finds another firewall in charge, and only reports that."""
+    for node in cluster.nodes:
+        await asyncio.to_thread(subprocess.run, [*node.location.nsenter, "nft", INPUT_FIREWALL], check=True)
+    await _run_commands(cluster.manager, ["swarm update --firewall"], statuses=(0, 1))
+
+    async def are_reported() -> bool:
+        return all(row.description.firewall for row in await cluster.list_nodes())
+
+    await until(are_reported, what="the nodes report their firewalls")
 
 
 async def _wait_for_member(node: Node) -> None:

@@ -48,6 +48,9 @@ async def test_node_resumes_from_state_of_an_earlier_release(archive: Path) -> N
                 await _keeps_hostnames_of_level_5(node)
             if level_of(archive) >= 8:
                 await _has_what_level_8_added(cluster, node, stored)
+            if level_of(archive) >= 9:
+                await wait_for_tasks(cluster, "site_pages", 1)
+                assert "Add the site" in (await node.cli("stack", "history", "site")).out
         finally:
             await cluster.close()
             try:
