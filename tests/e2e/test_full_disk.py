@@ -109,7 +109,7 @@ def disk() -> Iterator[Path]:
     with tempfile.TemporaryDirectory() as top:
         image, directory = Path(top, "image"), Path(top, "disk")
         directory.mkdir()
-        subprocess.run(["mkfs.ext4", "-q", "-b4096", "-N8192", image, "384m"], check=True, capture_output=True)
+        subprocess.run(["mkfs.ext4", "-q", "-b4096", "-N6144", image, "384m"], check=True, capture_output=True)
         subprocess.run(["mount", "--make-shared", "-o", "loop", image, directory], check=True)  # as under systemd
         yield directory
         subprocess.run(["umount", "--lazy", directory], check=True)

@@ -177,9 +177,10 @@ class FakeWorkers:
             return task if task.not_ready_reason else msgspec.structs.replace(task, not_ready_reason="no answer")
         if state is TaskState.READY and self.script(task) is TaskBehavior.NEEDS_SPACE:
             there = self.view().find(TASKS, "node_id", task.node_id)
-            if any(other.state is TaskState.RUNNING and other.spec_version != task.spec_version for other in there):
+            if any(other.state is TaskState.RUNNING and other.spec_version == task.spec_version - 1 for other in there):
                 reason = Reason.DISK_HELD_BY_SERVICE.value
-                return msgspec.structs.replace(task, not_ready_reason="no space left", status_reason=reason)
+                waiting = msgspec.structs.replace(task, not_ready_reason="no space left", status_reason=reason)
+                return task if waiting == task else waiting
             task = msgspec.structs.replace(task, not_ready_reason="", status_reason="")
         if state is TaskState.READY and self.script(task) is TaskBehavior.NEEDS_PORT:
             there = self.view().find(TASKS, "node_id", task.node_id)

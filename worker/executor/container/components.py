@@ -198,7 +198,6 @@ class ContainerSubsystem:
             node: returns the current node details that are exposed to tasks.
             tasks: returns this node's service tasks and standalone containers.
             processes: runs slow operations on a container's files.
-            file: the node's config file.
             identity: returns the node's identity, or None outside a cluster.
         """
         self.client = ContainerdConnection.connect(socket, containerd_namespace(state_dir))

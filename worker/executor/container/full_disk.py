@@ -52,6 +52,7 @@ class FullDiskRelief:
         tasks: Callable[[], Iterable[Assignment]],
     ) -> None:
         self._reserve, self._images, self._directories, self._tasks = reserve, images, directories, tasks
+        self._in_the_way: set[str] = set()  # the tasks beside which another of their service found no space
 
     async def refill(self) -> None:
         try:
@@ -64,6 +65,7 @@ class FullDiskRelief:
         paths: list[Path] = []
         for other in list(self._tasks()):
             if other.service_id == task.service_id and other.id != task.id and other.desired_state is TaskState.RUNNING:
+                self._in_the_way.add(other.id)
                 paths += await self._layer(other.id) + await run_tree_operation(self._writable_mounts, other.id)
         reason = Reason.DISK_HELD_BY_SERVICE if await run_tree_operation(_is_large, paths) else Reason.NONE
         return SwarmError(Code.RESOURCE_EXHAUSTED, error.message, retryable=True, reason=reason)
@@ -74,10 +76,12 @@ class FullDiskRelief:
         Args:
             was_stopped: it did not exit by itself. A crash loop must not use up the reserve.
         """
-        if task.local or not await asyncio.to_thread(self._reserve.is_disk_full):
+        # The first replica that stops may have freed just enough for the disk not to count as full.
+        if task.local or not (task.id in self._in_the_way or await asyncio.to_thread(self._reserve.is_disk_full)):
             return
         if await run_tree_operation(_is_large, await self._layer(task.id)):
             await self._empty_layer(task.id)
+        self._in_the_way.discard(task.id)
         if was_stopped and task.desired_state >= TaskState.SHUTDOWN:
             await asyncio.to_thread(self._reserve.release, 1 / 4)
 

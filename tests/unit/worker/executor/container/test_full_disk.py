@@ -72,3 +72,10 @@ async def test_what_is_freed_after_a_task_has_ended(tmp_path: Path, case: str, l
     task = replace(OLD, desired_state=TaskState.SHUTDOWN, local=case == "standalone")
     await disk.relief.after_release(task, was_stopped=case != "crashed")
     assert (disk.files("layer"), disk.files("reserve")) == (layer, reserve)
+
+
+async def test_a_replica_that_was_in_the_way_is_emptied_even_if_another_has_freed_some_space(tmp_path: Path) -> None:
+    disk = Disk(tmp_path, LARGE_FILES, is_full=False)
+    await disk.relief.explain(replace(OLD, id="new"), SwarmError(Code.INTERNAL, "no space left on device"))
+    await disk.relief.after_release(replace(OLD, desired_state=TaskState.SHUTDOWN), was_stopped=True)
+    assert (disk.files("layer"), disk.files("reserve")) == (0, 16)
