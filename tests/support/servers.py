@@ -61,6 +61,7 @@ def make_archive(directory: Path, version: str = __version__) -> Path:
     release = directory / f"release-{version}"
     write_script(release / "python/bin/python3", f'exec {sys.executable} "$@"')
     write_launchers(release)
+    write_script(release / "bin/restic", 'exec restic "$@"')
     return pack(release, Manifest(version, platform.machine(), "2.17"), directory)
 
 
