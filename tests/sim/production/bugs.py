@@ -175,13 +175,13 @@ BUGS = {
         (Patch(Worker, "advance_uses", always(None)),),
         needed={"roll_back_disk"},
         symptom="rule 10: .* is stale",
-        seed=0,
+        seed=28,
     ),
     "a transfer drops the replica's hostname": Bug(
         (Patch(transitions, "claimed_hostname", always("")),),
         needed={"move_volume"},
         symptom=r"rule \d+: .* was written as",
-        seed=0,
+        seed=5,
     ),
     "a replica starts empty if its node lacks the volume": Bug(
         tuple(Patch(module, "with_reports", _voiding_missing_claims) for module in (recorder, transitions)),
