@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 MIN_INTERVAL_S: Final = 15.0
 MAX_TIME_SHARE: Final = 0.01
 """The share of the time that may be spent measuring. A node with many files measures less often."""
+MIN_CHANGE: Final = 0.01
+"""A change in the disk's fullness that outdates the results before that time."""
 
 _log = structlog.get_logger()
 
@@ -37,20 +39,22 @@ class DiskConsumerFinder:
         self._measure, self._clock = measure, clock
         self._is_needed = asyncio.Event()
         self._largest: tuple[DiskConsumer, ...] = ()
+        self._measured_fullness = self._expires_s = 0.0
 
     def with_consumers(self, disk: DiskSample) -> DiskSample:
         """Add the latest results to a sample. The sample decides whether the search continues."""
-        if disk.fullness > DISK_RECOVERED:
+        if disk.fullness <= DISK_RECOVERED:
+            self._largest, self._measured_fullness = (), 0.0
+        elif abs(disk.fullness - self._measured_fullness) >= MIN_CHANGE or self._clock.monotonic() >= self._expires_s:
+            self._measured_fullness = disk.fullness
             self._is_needed.set()
-        else:
-            self._is_needed.clear()
-            self._largest = ()
         return msgspec.structs.replace(disk, consumers=self._largest)
 
     async def run(self) -> None:
         """Run until cancelled."""
         while await self._is_needed.wait():
-            started_s = self._clock.monotonic()
+            self._is_needed.clear()
+            started_s, self._expires_s = self._clock.monotonic(), float("inf")
             try:
                 found = [consumer async for consumer in self._measure()]
             except (SwarmError, OSError) as error:
@@ -58,7 +62,8 @@ class DiskConsumerFinder:
                 found = []
             ranked = (heapq.nlargest(MAX_CONSUMERS, found, key=attrgetter(key)) for key in ("size_bytes", "inodes"))
             self._largest = tuple(dict.fromkeys(consumer for ranking in ranked for consumer in ranking))
-            await self._clock.sleep(max((self._clock.monotonic() - started_s) / MAX_TIME_SHARE, MIN_INTERVAL_S))
+            self._expires_s = started_s + (self._clock.monotonic() - started_s) / MAX_TIME_SHARE
+            await self._clock.sleep(MIN_INTERVAL_S)
 
 
 async def measure_consumers(
