@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import itertools
 import math
+import zlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Protocol
@@ -240,11 +241,11 @@ class Worker:
     def _run(self, process: Process, now_s: float) -> None:
         status, uptime_s = process.status, now_s - process.status.at
         fails_at_once = not status.ready and (process.image.endswith("-crash") or self.fails_new_tasks)
-        if (
-            fails_at_once
-            or process.has_corrupt_data
-            or (process.image.endswith("-latecrash") and uptime_s >= LATE_CRASH_S)
-        ):
+        fails_late = process.image.endswith("-latecrash") and uptime_s >= LATE_CRASH_S
+        if fails_late and zlib.crc32(process.image.encode()) % 2:  # half of these versions leak, and are evicted
+            eviction = {"exit_code": 137, "error": "out of memory: evicted", "reason": Reason.OUT_OF_MEMORY.value}
+            self._set_status(process, state=TaskState.FAILED, ready=False, **eviction)
+        elif fails_at_once or fails_late or process.has_corrupt_data:
             self._set_status(process, state=TaskState.FAILED, ready=False, exit_code=1, error="exit code 1")
         elif not status.ready and uptime_s >= STARTUP_S:
             closed = tuple(port.target_port for port in status.host_ports if process.image.endswith("-deaf"))
