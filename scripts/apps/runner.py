@@ -41,10 +41,14 @@ class Runner:
         apps = [Deployment(project, self._engine) for project in projects]
         for app in apps:
             await app.check_out()
-        serving, _ = await self._run_event(FIRST_DEPLOY, apps)
+        serving, abandoned = await self._run_event(FIRST_DEPLOY, apps)
         down: list[Deployment] = []
         for event in events:
-            recovered, _ = await self._run_event(START_OVER, down)
+            recovered, still_down = await self._run_event(START_OVER, down)
+            abandoned += still_down
+            while abandoned and (serving or recovered):  # their crash loops would slow the others down
+                with contextlib.suppress(CommandError):  # the transcript has the error
+                    await self._engine.remove(abandoned.pop().shell)
             serving, down = await self._run_event(event, serving + recovered)
 
     async def _run_event(self, event: Event, apps: list[Deployment]) -> tuple[list[Deployment], list[Deployment]]:
