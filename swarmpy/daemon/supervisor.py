@@ -69,8 +69,6 @@ def supervise(settings: Settings) -> int:
         StartupError: the node cannot start; the message says why.
     """
     table = child_commands(settings.processes)
-    if not oom_score.protect(os.getpid()) and os.geteuid() == 0:
-        log_line("swarmpyd: not protected from the OOM killer: that needs the capability SYS_RESOURCE", "info")
     spawner = Spawner()
     state = open_state(settings.state_dir)
     loop = Loop()
@@ -87,6 +85,8 @@ def supervise(settings: Settings) -> int:
         supervisor = Supervisor(
             loop, spawner, state, table, runtime, stop_tasks=settings.stop_tasks, api_sockets=settings.api_sockets
         )
+        if not oom_score.protect(os.getpid()) and os.geteuid() == 0:
+            log_line("swarmpyd: not protected from the OOM killer: that needs the capability SYS_RESOURCE", "info")
         supervisor.start()
         AddressWatcher(loop, state, settings, supervisor.apply_addresses).start()
         loop.run()

@@ -452,7 +452,7 @@ async def test_a_task_that_speaks_https_gets_the_host_as_its_server_name(rig, ap
         await rig.set_routes(plain(backend_tls=True))
         await rig.restart_controller()
         await rig.set_tasks(secure=secure.port)
-        assert ((await seen_by_task(rig, HOST))["task"], names) == ("secure", [HOST])
+        assert ((await seen_by_task(rig, HOST))["task"], set(names)) == ("secure", {HOST})  # a hello may be retried
 
 
 async def visit(rig, cookie="", path="/"):
