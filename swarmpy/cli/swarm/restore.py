@@ -46,7 +46,8 @@ def restore(session: Session, /, url: str, archives: Sequence[Path], **values: A
 
     URL and the credentials are those of `backup target add`. The command asks for the recovery key. Replicas with data
     wait until you have joined the other nodes and run `volume restore --lost`. For a file from `swarm snapshot save`,
-    use `swarm snapshot restore`. Exits with 1 if an image that a service needs could not be restored.
+    use `swarm snapshot restore`. Exits with 1 if an image that a service needs could not be restored, or if the
+    target could not be taken over for new backups.
     """
     flags = FlagValues(values, FLAGS)
     at = parse_time_flag("at", text, session.now()) if (text := flags.text("at")) else 0.0
@@ -55,8 +56,8 @@ def restore(session: Session, /, url: str, archives: Sequence[Path], **values: A
     if url:
         is_drill = flags.enabled("read-only")
         with open_destination(session, flags, archives, "`swarmpy swarm restore`", is_drill=is_drill) as destination:
-            _restore_state(session, destination, url.rstrip("/"), flags, at)
-            return destination.check_images()
+            is_target_open = _restore_state(session, destination, url.rstrip("/"), flags, at)
+            return destination.check_images() or int(not is_target_open)
     if archives or flags.any_except(flag.name for flag in _VOLUME_FLAGS):
         raise usage_error("--volumes takes only --at and --yes")
     from swarmpy.cli.volume.lost import restore_lost
@@ -64,7 +65,8 @@ def restore(session: Session, /, url: str, archives: Sequence[Path], **values: A
     return restore_lost(session, at=at, yes=flags.enabled("yes"))
 
 
-def _restore_state(session: Session, destination: RestoreDestination, url: str, flags: FlagValues, at: float) -> None:
+def _restore_state(session: Session, destination: RestoreDestination, url: str, flags: FlagValues, at: float) -> bool:
+    """Restore the state, and return whether its backup target could be reopened."""
     from swarmpy.model.cluster import ClusterSpec
     from swarmpy.snapshot.reader import SnapshotFile
 
@@ -82,12 +84,13 @@ def _restore_state(session: Session, destination: RestoreDestination, url: str, 
     with SnapshotFile(Path("the backup"), b"".join(chunks)) as snapshot:
         destination.prepare(snapshot.header.cluster.spec)
 
-    async def work(client: Client) -> None:
+    async def work(client: Client) -> bool:
         restored = await destination.restore(client, lambda: chunks)
-        await _reopen_target(session, client, access, read_only=flags.enabled("read-only"))
+        is_target_open = await _reopen_target(session, client, access, read_only=flags.enabled("read-only"))
         await _print_next_steps(session, client, restored.node_id, destination, at=flags.text("at") or "")
+        return is_target_open
 
-    destination.run(work)
+    return destination.run(work)
 
 
 async def _print_next_steps(
@@ -108,9 +111,12 @@ async def _print_next_steps(
     session.echo(f"\nThen run `{prefix} volume restore --lost{options}`. Replicas with data wait for it.")
 
 
-async def _reopen_target(session: Session, client: Client, access: TargetAccess, *, read_only: bool) -> None:
-    """Store the URL and the credentials that have just worked, since those in the snapshot may be outdated."""
-    targets = await client.backups.targets()
+async def _reopen_target(session: Session, client: Client, access: TargetAccess, *, read_only: bool) -> bool:
+    """Store the URL and the credentials that have just worked, since those in the snapshot may be outdated.
+
+    Return False if the target could not be taken over.
+    """
+    targets, is_open = await client.backups.targets(), True
     for target in targets:
         if target.url == access.url or len(targets) == 1:
             await client.backups.update_target(
@@ -120,19 +126,21 @@ async def _reopen_target(session: Session, client: Client, access: TargetAccess,
                 read_only=read_only or None,
                 unset=("ca_certificate", "region"),
             )
-            outcome = "stays read-only" if read_only else await _take_over(client, target.name)
+            is_open, outcome = (True, "stays read-only") if read_only else await _take_over(client, target.name)
             session.echo(f"\nBackup target {target.name} {outcome}.")
         elif read_only:
             await client.backups.update_target(target.id, read_only=True)
         elif target.ownership is not Ownership.FOREIGN:
             command = f"swarmpy backup target update --writable {target.name}"
             session.echo(f"\nBackup target {target.name} gets no backups until you run `{command}`.")
+    return is_open
 
 
-async def _take_over(client: Client, name: str) -> str:
-    """Return the outcome. A failure, as for the lock of a host that has died, must not hold up the recovery."""
+async def _take_over(client: Client, name: str) -> tuple[bool, str]:
+    """Return whether it worked, and a message. A failure, as for a stale lock, must not hold up the recovery."""
     try:
         await client.backups.update_target(name, take_over=True)
     except SwarmError as error:
-        return f"gets no backups until you run `swarmpy backup target update --take-over {name}`: {error.message}"
-    return "is writable again. This swarm now owns it, so the original makes no more backups there"
+        command = f"swarmpy backup target update --take-over {name}"
+        return False, f"gets no backups until you run `{command}`: {error.message}"
+    return True, "is writable again. This swarm now owns it, so the original makes no more backups there"
