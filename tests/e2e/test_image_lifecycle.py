@@ -47,7 +47,7 @@ class Rig:
         self.client, self.registry = client, registry
         self.clock = FakeClock(SystemClock().now())
         settings = RegistrySettings(keep_versions=1)
-        self.room = build_image_components(client, DRIVER, settings, clock=SystemClock(), rng=random.Random(1))
+        self.room = build_image_components(client, DRIVER, settings, clock=self.clock, rng=random.Random(1))
         self.tasks = TaskImageProvider(self.room.images, self.clock)
         self.events = EventBus(self.clock)
         self.other_percent = 100
@@ -157,6 +157,7 @@ async def test_loaded_image_is_kept_when_the_registry_replaces_its_tag(rig, tmp_
 async def test_lru_images_are_removed_down_to_the_low_threshold(rig):
     for word in "abcda":
         await rig.run(rig.publish(word))
+        await rig.clock.advance(1)
     rig.other_percent = 45
     assert await rig.collect() == set("abcd")
     rig.other_percent = 55

@@ -30,6 +30,7 @@ def site(tmp_path):
         (tmp_path / "sitecustomize.py").write_text(
             f"for module, names in {names!r}.items():\n"
             "    for name in names: vars(__import__(module)).pop(name, None)\n"
+            "import os; os.process_cpu_count = os.cpu_count\n"  # as Python 3.13 defines it there
         )
         site.laptop.environ["PYTHONPATH"] += f":{tmp_path}"
         site.wrap = (
