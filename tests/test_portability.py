@@ -36,7 +36,7 @@ ALLOWED = {
     "stack/files/load.py": {"/proc/self/fd/"},  # only compared with a file's name
 }
 """Uses that a remote client never runs, or that do no harm."""
-LINUX_MODULES = {"cgroup_support.py", "host_info.py", "proc.py", "signals.py", "syscalls.py"}
+LINUX_MODULES = {"cgroup_support.py", "host_info.py", "oom_score.py", "proc.py", "signals.py", "syscalls.py"}
 """The modules of `linux/` that clients import, for their constants or for a node on the same machine."""
 
 
