@@ -28,7 +28,6 @@ DEPENDENCIES = list(map(Requirement, tomllib.loads((ROOT / "pyproject.toml").rea
 LINUX_LIBRARIES = {"ctypes", *(one.name for one in DEPENDENCIES if str(one.marker) == 'sys_platform == "linux"')}
 
 ALLOWED = {
-    "linux/oom_score.py": {"/proc/"},  # written only after a negative score was read from there
     "client/starting.py": {"/proc/"},  # looks for a swarmpyd on this machine, and finds none
     "daemon/client.py": {"socket.MSG_CMSG_CLOEXEC"},  # needs a connection to a swarmpyd on this machine
     "docker_json/container_network.py": {"/proc/"},  # only shown

@@ -49,6 +49,8 @@ class FakeTaskRuntime:
     rebooter: FakeRebooter = field(default_factory=FakeRebooter)
     networks: None = None
     api: None = None
+    containers: None = None
+    processes: None = None
     image_copies: None = None
     kernel_tables: tuple[()] = ()
 
