@@ -9,6 +9,7 @@ import os
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from scripts.cluster import command_line, until
 from scripts.cluster.network import LoopbackBlock
@@ -75,6 +76,14 @@ async def manager(state_dir):
             serving.cancel()
 
 
+@pytest.fixture
+def unrendered_logs():
+    """Rendering every loop's traceback can take longer than RECOVERY_S, so that a loop would seem to have recovered."""
+    with capture_logs():
+        yield
+
+
+@pytest.mark.usefixtures("unrendered_logs")
 async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, monkeypatch):
     monkeypatch.setattr(gc_tuning, "freeze_objects", lambda: None)
     monkeypatch.setattr(cluster_stats, "MIN_PERIOD_S", 0.1)
