@@ -166,7 +166,7 @@ def _credentials_version(view: StoreView) -> str:
 
 def _is_check_due(view: StoreView, now: float) -> bool:
     row = view.get(DNS_ZONES, edge_settings(view).acme_dns.zone)
-    return row is None or row.checked_version != _credentials_version(view) or not 0 < row.check_at - now <= DAY_S
+    return row is None or row.checked_version != _credentials_version(view) or not now < row.check_at <= now + DAY_S
 
 
 def _obsolete(view: StoreView) -> Iterator[tuple[str, ChallengeRecord | None]]:
