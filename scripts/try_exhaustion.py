@@ -48,6 +48,8 @@ while True:
     "leak": """
 kept = []
 while True:
+    if len(kept) == 150:  # User-mode Linux cannot swap out a much larger process
+        os.wait() if os.fork() else kept.clear()
     kept.append(b"x" * (1 << 20))
     is_tight = sum(int(row.split()[1]) for row in open("/proc/meminfo") if row[:6] in ("MemAva", "SwapFr")) < 150_000
     time.sleep(1 if is_tight else 0.02)
