@@ -26,6 +26,7 @@ class Reason(enum.StrEnum):
 
     # Other requests
     SUBNET_OVERLAP = "subnet_overlap"
+    QUOTA_EXCEEDED = "quota_exceeded"
     FILE_NOT_FOUND = "file_not_found"
     NO_RUNNING_TASK = "no_running_task"
     PORT_CLOSED = "port_closed"
@@ -45,8 +46,21 @@ class Reason(enum.StrEnum):
     OUT_OF_PROCESSES = "out_of_processes"
     UNHEALTHY = "unhealthy"
     LISTENS_ELSEWHERE = "listens_elsewhere"
+    AWAITS_EXPOSED_PORT = "awaits_exposed_port"
     SMOKE_TEST_FAILED = "smoke_test_failed"
     DATA_MISSING = "data_missing"
+    SIGNALLED = "signalled"
+
+    # A version's verdict, which may also have the reason of a task
+    EXITED_EARLY = "exited_early"
+    KEEPS_FAILING = "keeps_failing"
+    NOT_RESTARTED = "not_restarted"
+    NOT_READY_IN_TIME = "not_ready_in_time"
+    HALF_INITIALIZED = "half_initialized"
+    HOOK_FAILED = "hook_failed"
+    ANALYSIS_FAILED = "analysis_failed"
+    CANARY_FAILED = "canary_failed"
+    NO_TASKS = "no_tasks"
 
     # Why a task has no node yet
     NO_NODE = "no_node"

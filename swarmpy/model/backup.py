@@ -107,7 +107,7 @@ class RestoredBackup(Model, frozen=True):
     Attributes:
         volume: the volume that was backed up, which may have another name.
         labels: those of the new volume.
-        service_id: for a dump, the service whose image and restore command load it.
+        service_id: for a dump, the service whose image and restore command load it. A `RestorePoint` always has it.
     """
 
     volume: str
@@ -147,7 +147,7 @@ class WorkStatus(Model, frozen=True):
     """The status of one kind of recurring work. Times are Unix timestamps, and 0 stands for none.
 
     Attributes:
-        requested: how many requests users have made. The API writes only this field and `canceled`.
+        requested: how many requests users and deploys have made. They write only this field and `canceled`.
         canceled: the value of `requested` after the last request to cancel, which counts as one too.
         served: the value that `requested` had at the start of the last run that has ended.
         next_at: when the next run is due.

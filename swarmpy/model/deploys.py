@@ -5,6 +5,8 @@ from datetime import UTC, datetime
 from typing import Final, Self
 
 from swarmpy.model.base import Model
+from swarmpy.model.deploy_run import DeployPhase, DeployRun
+from swarmpy.model.restore_point import DataRestore
 from swarmpy.model.service import SourceRevision
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
 
@@ -53,10 +55,11 @@ class StackDeploy(Model, frozen=True):
         services: all that it deploys, including those that it leaves as they are.
         data: the names of the secrets and configs that it deploys.
         is_partial: it deploys only chosen services.
-        is_submitted: the client has made all its changes.
-        is_undone: a user has rolled it back, so it may make no more changes.
+        is_submitted: it has made all its changes.
+        is_undone: a user has rolled it back, so it makes none of its remaining changes.
         updated_at: the time of its latest change.
         result, message, urls: stored once `ended_at` is set, and until then derived for each read.
+        run: None if the client makes the changes, as older releases do.
     """
 
     id: str
@@ -79,6 +82,21 @@ class StackDeploy(Model, frozen=True):
     urls: tuple[str, ...] = ()
     is_undone: bool = False
     version: int = 0
+    run: DeployRun | None = None
+
+    @property
+    def is_staging(self) -> bool:
+        return self.run is not None and self.run.phase is DeployPhase.STAGING and not self.ended_at
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the leader is carrying it out."""
+        return self.run is not None and DeployPhase.STAGING < self.run.phase < DeployPhase.DONE and not self.ended_at
+
+    @property
+    def restore(self) -> DataRestore | None:
+        """Its progress, if it is a rollback with data."""
+        return None if self.run is None else self.run.restore
 
     @property
     def summary(self) -> str:
@@ -87,6 +105,10 @@ class StackDeploy(Model, frozen=True):
         subject = f' "{self.subject}"' if self.subject else ""
         at = datetime.fromtimestamp(self.created_at, UTC)
         return f"{self.user} deployed {what}{subject} at {at:%Y-%m-%d %H:%M:%S} UTC"
+
+    def follows(self, other: Self) -> bool:
+        """Return whether this is a later deploy that concerns a service of another one."""
+        return self.number > other.number and self.overlaps(other)
 
     def overlaps(self, other: Self) -> bool:
         """Return whether two deploys of a stack concern a common service. A whole deploy concerns all of them."""

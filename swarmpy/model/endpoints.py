@@ -16,7 +16,7 @@ from swarmpy.model.mesh import MeshConfig, MeshPeer
 from swarmpy.model.network import NetworkAddress, NetworkRow
 
 WAKE_TIMEOUT_S: Final = 60
-"""How long a client waits for a task of a service that scales to zero."""
+"""How long a client waits for a task of a service that scales to zero, or is being updated."""
 WAKE_CLIENTS_PER_S: Final = 400
 """The rate at which a node then lets the waiting clients of a port, or of routes, connect."""
 
@@ -92,20 +92,32 @@ class TargetPort(Model, frozen=True):
 
 
 class SmokeTest(Model, frozen=True):
-    """An HTTP request for a new task's target `port`, and the address of an old task to compare the response with."""
+    """An HTTP request for a new task's target `port`, and the address of an old task to compare the response with.
+
+    Attributes:
+        scheme, prefix: what a route would put into `X-Forwarded-Proto` and `X-Forwarded-Prefix`.
+        is_http: whether the port is known to speak HTTP. Otherwise it is tested only if the previous version did.
+        previous_status: the last stored status of the previous version, in case none of its tasks responds.
+        only_warns: whether the task becomes ready even if it fails.
+    """
 
     port: int
     host: str = "localhost"
     path: str = "/"
     reference_address: str = ""
     reference_port: int = 0
+    scheme: str = ""
+    prefix: str = ""
+    is_http: bool = False
+    previous_status: int = 0
+    only_warns: bool = False
 
 
 class PortHistory(Model, frozen=True):
     """The target ports on which a task's predecessor did and did not listen. Both are empty for a slot's first task.
 
     `probation_s` is how long a task without a check must keep running after it has opened its ports to become ready.
-    It must then also pass the `smoke_test`.
+    Any task must also pass the `smoke_test`.
     """
 
     served: tuple[TargetPort, ...] = ()
@@ -165,6 +177,8 @@ class ServiceEndpoint(Model, frozen=True):
     client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`. `volumes`, with `*` for
     templates, are those that a prune must skip: the service needs them even while it has no container.
 
+    `is_updating` is set while an update or a rollback is under way. A client then waits as long, for the new task.
+
     Services with the same `first_hostname` give their tasks the same hostnames; see `swarmpy.model.hostnames`.
     """
 
@@ -179,6 +193,12 @@ class ServiceEndpoint(Model, frozen=True):
     scales_to_zero: bool = False
     volumes: tuple[str, ...] = ()
     first_hostname: str = ""
+    is_updating: bool = False
+
+    @property
+    def expects_task(self) -> bool:
+        """Whether a task is about to start whenever there is none, so that clients wait up to `WAKE_TIMEOUT_S`."""
+        return self.scales_to_zero or self.is_updating
 
 
 class Backend(Model, frozen=True):

@@ -223,6 +223,36 @@ LOGIN_REGISTRIES: Final = 10
 KEPT_HOSTNAMES: Final = 10
 """Minimum feature level for recording the hostname of a replica with data."""
 
+WRITABLE_FILES: Final = 10
+"""Minimum feature level for writable uploads, and for recording the unsaved files that a user has acknowledged."""
+
+SMOKE_TEST_STATUSES: Final = 10
+"""Minimum feature level for recording the HTTP statuses of a task's smoke test."""
+
+DATA_IMAGES: Final = 10
+"""Minimum feature level for recording the image that last ran on a replica's data."""
+
+IMAGE_VOLUMES: Final = 10
+"""Minimum feature level for image volumes, and for recording that a volume hides an image's new files."""
+
+OBSERVED_STARTS: Final = 10
+"""Minimum feature level for recording whether a task has listened, and how its first start on new data went."""
+
+VERDICTS: Final = 10
+"""Minimum feature level for recording the verdict on a service's version."""
+
+LEADER_DEPLOYS: Final = 10
+"""Minimum feature level for deploys that the leader carries out."""
+
+MANAGER_PROBES: Final = 10
+"""Minimum feature level of a manager that the leader can ask which other managers it reaches."""
+
+UPDATE_BACKUPS: Final = 10
+"""Minimum feature level for recording the backups before an update, and for rollbacks with data."""
+
+ADOPTIONS: Final = 10
+"""Minimum feature level for adopting Compose projects, and for the guards of a first deploy."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

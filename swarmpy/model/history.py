@@ -6,6 +6,7 @@ from typing import Final
 from swarmpy.model.base import Model
 from swarmpy.model.service import RegistryAuth, SourceRevision
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.verdict import VersionVerdict
 
 MAX_VERSIONS: Final = 10
 """The number of versions in a service's history, including the current one."""
@@ -37,7 +38,7 @@ class HistoryEntry(Model, frozen=True):
 
     A row is written when the version is replaced; the entry of the current version is derived from the service.
     `message` explains an outcome other than COMPLETED. For `user`, `restored_from` and `source`, see `VersionOrigin`.
-    `pull_auth` is never returned to users.
+    `pull_auth` is never returned to users. `verdict` is the last one on the version (feature level 10).
     """
 
     id: str
@@ -52,6 +53,7 @@ class HistoryEntry(Model, frozen=True):
     pull_auth: RegistryAuth | None = None
     version: int = 0
     source: SourceRevision | None = None
+    verdict: VersionVerdict | None = None
 
 
 class DeployChange(enum.IntEnum):

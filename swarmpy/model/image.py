@@ -61,8 +61,8 @@ class ImageDetail(Model, frozen=True):
 class RegisteredImage(Model, frozen=True):
     """A manifest or index in a registry. `reference` is the name with its digest.
 
-    `platforms`, such as `linux/arm/v7`, and `volumes`, the paths of its VOLUME instructions, are filled in only on
-    request.
+    `platforms`, such as `linux/arm/v7`, `volumes`, the paths of its VOLUME instructions, and `manifests`, an index's
+    platforms by digest, are filled in only on request.
     """
 
     reference: str
@@ -71,6 +71,7 @@ class RegisteredImage(Model, frozen=True):
     size_bytes: int = 0
     platforms: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
+    manifests: dict[str, str] = {}
 
 
 class PullStep(Model, frozen=True):

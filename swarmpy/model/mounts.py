@@ -15,6 +15,16 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
     | {"juicefs", "rclone", "s3fs", "seaweedfs", "sshfs"}
 )
 """Types of file systems that several nodes can mount at once."""
+PLACEHOLDER_FILES: Final = (
+    ".gitkeep",
+    ".gitignore",
+    ".gitattributes",
+    ".dockerignore",
+    ".keep",
+    ".placeholder",
+    ".empty",
+)
+"""Files that only keep an empty directory in a repository."""
 
 
 def normalize_path(path: str) -> str:

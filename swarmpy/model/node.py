@@ -38,6 +38,7 @@ class Capability(enum.StrEnum):
 
     PRIVILEGED: the administrator allows containers that are not isolated from the host.
     ISOLATION: security options, shm size, namespace modes and volume options, which earlier releases would ignore.
+    IMAGE_VOLUMES: reporting the paths at which a task's image needs a volume.
     FILES: secrets, configs and volume subpaths.
     LOGS: remote log drivers and log tags.
     KEPT_LOGS: keeping and searching the logs of removed tasks, and the default log driver.
@@ -53,6 +54,7 @@ class Capability(enum.StrEnum):
     PROJECT_FILES: unpacking archives, which earlier releases would mount as they are, and looking for paths.
     SECRET_VARIABLES: secrets as environment variables, which earlier releases would mount as files.
     KEPT_HOSTNAMES: giving a task the hostname of its replica, which earlier releases would ignore.
+    ADOPTION: reporting what other engines' containers use, and taking over a Compose project.
     MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
@@ -80,9 +82,11 @@ class Capability(enum.StrEnum):
     SWARM_IMAGES = "swarm-images"
     MESH = "mesh"
     KEPT_HOSTNAMES = "kept-hostnames"
+    IMAGE_VOLUMES = "image-volumes"
     PING = "ping"
     PROJECT_FILES = "project-files"
     SECRET_VARIABLES = "secret-variables"
+    ADOPTION = "adoption"
 
 
 class Platform(Model, frozen=True):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.model.config import Config
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.network import Network
@@ -26,6 +28,8 @@ def object_event(one: object, before: object, at: float, *, removed: bool = Fals
     is_new = before is None and one.created_at == one.updated_at
     if isinstance(one, Network) and not is_new and not removed:
         return None  # only the allocation cursor changed
+    if isinstance(one, Service) and isinstance(before, Service) and _is_only_judged(one, before):
+        return None
     action = "remove" if removed else "create" if is_new else "update"
     attributes = {"name": one.name}
     if isinstance(one, Service):
@@ -40,6 +44,10 @@ def object_event(one: object, before: object, at: float, *, removed: bool = Fals
     if isinstance(one, Node):
         attributes |= {"state.new": enum_name(one.state), "availability.new": enum_name(one.spec.availability)}
     return NodeEvent(_KINDS[type(one)], action, one.id, at, attributes)
+
+
+def _is_only_judged(after: Service, before: Service) -> bool:
+    return after.verdict != before.verdict and replace(after, verdict=before.verdict, version=before.version) == before
 
 
 def _was_autoscaled(after: Service, before: Service) -> bool:

@@ -19,6 +19,7 @@ class OperationKind(enum.StrEnum):
     DRAIN = "drain"
     BACKUP = "backup"
     TRIAL = "trial"
+    DEPLOY = "deploy"
 
 
 class Operation(Model, frozen=True):
@@ -28,9 +29,9 @@ class Operation(Model, frozen=True):
         id: the kind and the name of the object, such as `reboot/node2` or `move/db`; `upgrade`; `conversion`.
         kind: an `OperationKind` value; a newer manager may send others.
         subject: what it works on, such as `node node2` or `volume db`.
-        object_id: the id of its node, transfer or backup status; empty for an upgrade or a conversion.
+        object_id: the id of its node, transfer, backup status or deploy; empty for an upgrade or a conversion.
         node_id: the node that it works on now, if there is one. For a transfer, that is the destination.
-        service, stack: the names of the service and the stack whose volume it works on, if any.
+        service, stack: the names of the service and the stack whose volume it works on, or the stack that it deploys.
         step: what it is doing, in the words of its own command, such as `draining`.
         since: the Unix time at which it began. A reboot only records when its present step began.
         waits_for: a phrase that starts with `waits`; empty while it is making progress.
@@ -59,6 +60,8 @@ class Operation(Model, frozen=True):
     @property
     def role_to_cancel(self) -> Role:
         """The role on its stack that can cancel it, which is the role that can start it."""
+        if self.kind == OperationKind.DEPLOY:
+            return Role.DEPLOYER
         is_backup = self.kind in (OperationKind.BACKUP, OperationKind.TRIAL)
         return Role.OPERATOR if is_backup and self.service else Role.ADMIN
 

@@ -16,6 +16,10 @@ CONFIGS_DIR: Final = "/"
 ARCHIVE_LABEL: Final = "swarmpy.files"
 """The label of a secret that holds a part of an archive. Its value is the source's path from the stack file."""
 
+READ_ONLY_ARCHIVE: Final = 0o444
+WRITABLE_ARCHIVE: Final = 0o644
+"""The modes of references to the parts of an archive. Nodes before release 0.6.0 mount both read-only."""
+
 
 class DataSpec(Model, frozen=True):
     """The user-defined part of a secret or config. `data` is arbitrary bytes.
@@ -88,6 +92,11 @@ def archives(container: ContainerSpec) -> dict[str, list[FileReference]]:
     for part in sorted((one for one in container.secrets if one.archive_part), key=lambda one: one.archive_part):
         found.setdefault(target_path(part, SECRETS_DIR), []).append(part)
     return found
+
+
+def writable_archives(container: ContainerSpec) -> list[str]:
+    """Return the paths of the archives of which each task gets a writable copy."""
+    return [target for target, parts in archives(container).items() if parts[0].mode == WRITABLE_ARCHIVE]
 
 
 def file_references(container: ContainerSpec) -> list[tuple[str, FileReference]]:

@@ -68,6 +68,13 @@ def awaits_promotion(service: Service) -> bool:
     )
 
 
+def awaits_verdict(service: Service) -> bool:
+    """Return whether the new version gets traffic that is being judged, and there is no verdict yet."""
+    policy = service.spec.release
+    has_traffic = not policy.is_blue_green or bool(policy.canary_weight)
+    return policy.has_limits and has_traffic and service.analysis_verdict is AnalysisVerdict.PENDING
+
+
 def awaits_hook(service: Service) -> bool:
     """Return whether the current version's hook has yet to succeed, or the managers have yet to decide if it runs."""
     if service.spec.release.before_update is None:

@@ -5,6 +5,7 @@ A stack file has no way to say "this was called db". To a deploy, a rename is a 
 
 from __future__ import annotations
 
+from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.mounts import is_per_slot, is_per_task, local_mounts, normalize_path, writable_mounts
 from swarmpy.model.secret_variables import secret_variables
 from swarmpy.model.shared_volumes import peak_tasks
@@ -21,7 +22,11 @@ def exclusive_mounts(spec: ServiceSpec) -> list[Mount]:
     if spec.mode.kind.is_job or spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         return []
     is_alone = spec.mode.kind.is_global or peak_tasks(spec) <= 1
-    return [one for one in writable_mounts(spec.task) if (is_alone or is_per_slot(one)) and not is_per_task(one)]
+    return [
+        one
+        for one in writable_mounts(spec.task)
+        if (is_alone or is_per_slot(one) or is_image_volume(one)) and not is_per_task(one)
+    ]
 
 
 def contested_mounts(old: ServiceSpec, new: ServiceSpec) -> list[Mount]:

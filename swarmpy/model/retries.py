@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
 from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
@@ -20,3 +21,10 @@ def has_given_up(latest: Task, policy: RestartPolicy) -> bool:
 def is_retried(latest: Task, service: Service) -> bool:
     """Return whether a slot whose restart policy gave up must start again, because the service was redeployed since."""
     return latest.version < service.retry_revision and has_given_up(latest, service.spec.restart)
+
+
+def describe_given_up(service: Service, place: SlotId, cause: str) -> str:
+    policy = service.spec.task.restart
+    once = policy.condition is RestartCondition.NONE
+    rule = "restart condition none" if once else f"restart attempts exhausted: {policy.max_attempts}"
+    return f"task {place} will not be restarted ({rule}): {cause}"

@@ -1,17 +1,21 @@
 """The stored service object: its spec, allocated endpoint and update status."""
 
+from msgspec.structs import replace
+
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.autoscaling import ScalingDecision
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.model.hook import HookRun, HookState
+from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.job import Run, ScheduleStatus
 from swarmpy.model.mounts import is_kept_by_default, local_mounts, requires_its_node
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.release_status import ReleaseRequest, ReleaseStatus
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, Mount, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
-from swarmpy.model.update_defaults import with_safe_defaults
+from swarmpy.model.update_defaults import pauses_for_new_image, safe_update_policy, with_safe_defaults
+from swarmpy.model.verdict import VersionVerdict
 
 
 class Endpoint(Model, frozen=True):
@@ -128,8 +132,10 @@ class Service(Model, frozen=True):
             when they are done.
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
         `retry_revision`, `release_request`, `member_override`: the API.
+        `acknowledged_files` (the paths at which unsaved files are no issue): the API.
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
-        `release`, `member_wait`: the orchestrator.
+        `image_volumes` (paths; see `swarmpy.model.image_volumes`): `manager/volumes/image_volumes.py`.
+        `release`, `member_wait`, `verdict` (feature level 10): the orchestrator.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's release analysis.
     """
@@ -160,16 +166,32 @@ class Service(Model, frozen=True):
     member_wait: MemberWait | None = None
     member_override: MemberOverride | None = None
     has_safe_defaults: bool = False
+    acknowledged_files: tuple[str, ...] = ()
+    image_volumes: tuple[str, ...] = ()
+    verdict: VersionVerdict | None = None
 
     @property
     def effective_spec(self) -> ServiceSpec:
-        """The spec with the swarm's defaults for the settings that it omits. Never write it back."""
-        return with_safe_defaults(self.spec) if self.has_safe_defaults else self.spec
+        """The spec with its image volumes, and the swarm's defaults for omitted settings. Never write it back."""
+        spec = with_image_volumes(self.spec, self.image_volumes)
+        return with_safe_defaults(spec) if self.has_safe_defaults else spec
+
+    @property
+    def editable_spec(self) -> ServiceSpec:
+        """`effective_spec` with only the user's mounts, for clients that edit what they are shown."""
+        return replace(self.effective_spec, task=self.spec.task) if self.image_volumes else self.effective_spec
 
     @property
     def update_policy(self) -> UpdateConfig:
-        """The update settings that are in effect."""
-        return self.effective_spec.update
+        """The update settings that are in effect for the latest update."""
+        if not self.has_safe_defaults:
+            return self.spec.update
+        return safe_update_policy(self.previous_spec, with_image_volumes(self.spec, self.image_volumes))
+
+    @property
+    def pauses_for_new_image(self) -> bool:
+        """Whether a failed update is rolled back by default, except after a new image has started on the data."""
+        return self.has_safe_defaults and pauses_for_new_image(with_image_volumes(self.spec, self.image_volumes))
 
     @property
     def rollback_policy(self) -> UpdateConfig:
@@ -189,6 +211,19 @@ class Service(Model, frozen=True):
         if self.analysis is None or self.analysis.spec_version != self.spec_version:
             return AnalysisVerdict.PENDING
         return self.analysis.verdict
+
+    @property
+    def current_verdict(self) -> VersionVerdict | None:
+        """The verdict on the current version; pending if the stored one is out of date.
+
+        It is None for a job, and until managers of feature level 10 have judged the service.
+        """
+        stored = self.verdict
+        if stored is None:
+            return None
+        if (stored.spec_version, stored.updated_at) == (self.spec_version, self.updated_at):
+            return stored
+        return VersionVerdict(self.spec_version, decided_at=self.updated_at, updated_at=self.updated_at)
 
     @property
     def desired_replicas(self) -> int:
@@ -216,7 +251,7 @@ class Service(Model, frozen=True):
 
     def waits_for(self, mount: Mount) -> bool:
         """Return whether the replicas wait for their data in one of the spec's mounts, by a setting or by default."""
-        spec = self.spec
+        spec = with_image_volumes(self.spec, self.image_volumes)
         is_default = self.has_safe_defaults and is_kept_by_default(spec, mount)
         is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)
         return is_required and mount in local_mounts(spec.task)
@@ -271,7 +306,8 @@ class ServiceVersion(Model, frozen=True):
     It is kept while the service exists or a task refers to it, and is sent once to each worker that needs it.
     `pull_auth` holds the image pull credentials; they may be renewed and are never returned to users. `labels` track
     the service's labels while this is its current version. `has_deployer` is not stored: the dispatcher sets it for
-    workers if a user other than an admin may deploy the service's stack.
+    workers if a user other than an admin may deploy the service's stack. `task` also has the mounts of the service's
+    image volumes, which are added when a node reports them.
     """
 
     id: str

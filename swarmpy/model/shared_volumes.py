@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.mounts import is_on_one_node
 from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
@@ -24,7 +25,10 @@ GROUP_LABEL: Final = "swarmpy.shared-volumes"
 A deploy creates services one after another, so without it the managers would place the first as if it were alone.
 """
 START_NODES_LABEL: Final = "swarmpy.shared-volumes.nodes"
-"""Lists ids of nodes that suit the whole group, unless all do. It counts only until the group has data or tasks."""
+"""Lists ids of nodes that suit the whole group, unless all do. It counts only until the group has data or tasks.
+
+For a service outside any group, they are the nodes that have its bind mounts, or the Compose project that it replaces.
+"""
 
 
 @dataclass(frozen=True)
@@ -42,7 +46,11 @@ def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
     """
     if task.placement.volume_affinity is VolumeAffinity.NONE:
         return {}
-    mounts = (mount for mount in task.container.mounts if is_on_one_node(mount) and "{{" not in mount.source)
+    mounts = (
+        mount
+        for mount in task.container.mounts
+        if is_on_one_node(mount) and "{{" not in mount.source and not is_image_volume(mount)
+    )
     by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # of two mounts, the writable one counts
     return {mount.source: mount for mount in by_writability}
 

@@ -79,8 +79,9 @@ class FileReference(Model, frozen=True):
     used. `swarmpy.model.secret_variables` has the targets that name variables.
 
     A secret with an `archive_part` is that part, counted from 1, of the archive of a file or directory that `stack
-    deploy` has uploaded. The parts share a `target`, where the node mounts what it unpacks. The owner and mode do not
-    apply, and a new version of the secret is not rolled out, since it fits only the other parts of its own upload.
+    deploy` has uploaded. The parts share a `target`, where the node mounts what it unpacks. The owner does not apply,
+    and the mode only says whether the files are writable. A new version of the secret is not rolled out, since it fits
+    only the other parts of its own upload.
     """
 
     source: str
@@ -317,12 +318,14 @@ class OmittedSettings(Model, frozen=True):
     """The update settings that the user has left out, which a swarm with safe defaults chooses itself.
 
     `is_image_built` means that the service's stack builds its image. See `swarmpy.model.update_defaults`.
+    `has_restart_policy` marks a user's policy that looks like the default of `swarmpy.model.run_once`.
     """
 
     update_order: bool = True
     update_failure_action: bool = True
     rollback_order: bool = True
     is_image_built: bool = False
+    has_restart_policy: bool = False
 
 
 class PortSpec(ServicePort, frozen=True):

@@ -276,6 +276,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("update_failure_action", "", "", "", FREE, PUBLIC),
         Field("rollback_order", "", "", "", FREE, PUBLIC),
         Field("is_image_built", "", "", "", FREE, PUBLIC),
+        Field("has_restart_policy", "", "", "", FREE, PUBLIC, level=10),
     ),
     spec.EndpointSpec: (
         Field("mode", "--endpoint-mode", ".", "Mode", FREE, PUBLIC),

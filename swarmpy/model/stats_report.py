@@ -10,6 +10,7 @@ import msgspec
 
 from swarmpy.model.base import Model
 from swarmpy.model.ping import MAX_PEER_FAULTS, PeerFault
+from swarmpy.model.unsaved_files import MAX_REPORTED, UnsavedFiles
 
 MIN_PERIOD_S: Final = 5.0
 MAX_PERIOD_S: Final = 60.0
@@ -113,6 +114,7 @@ class StatsReport(Model, frozen=True):
         peer_faults: the broken paths to other nodes; None if they are unknown.
         sent_at: the node's Unix time; None if it is unknown.
         evicted_task: the last task that was evicted for lack of memory within `RECENT_EVICTION_S`, or empty.
+        unsaved_files: the data that tasks have written outside their volumes; None if that is not known yet.
     """
 
     period_s: Annotated[float, msgspec.Meta(ge=MIN_PERIOD_S, le=MAX_PERIOD_S)] = MIN_PERIOD_S
@@ -127,6 +129,7 @@ class StatsReport(Model, frozen=True):
     peer_faults: Annotated[tuple[PeerFault, ...], msgspec.Meta(max_length=MAX_PEER_FAULTS)] | None = None
     sent_at: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
     evicted_task: Name = ""
+    unsaved_files: Annotated[tuple[UnsavedFiles, ...], msgspec.Meta(max_length=MAX_REPORTED)] | None = ()
 
 
 def round_period_s(period_s: float) -> float:

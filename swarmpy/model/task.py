@@ -10,6 +10,7 @@ from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import version_id
+from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses, describe_previous
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 
@@ -18,6 +19,7 @@ MAX_STATUS_TEXT_LENGTH: Final = 2000
 
 _ROW_BYTES: Final = 500
 _MAX_PORTS_SHOWN: Final = 5
+_OTHER_LISTENERS: Final = (Reason.LISTENS_ELSEWHERE, Reason.AWAITS_EXPOSED_PORT)
 _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[@-Z\\^_])")
 """Terminal escape sequences: CSI (such as colors), OSC (titles and links) and single-character ones."""
 
@@ -31,10 +33,19 @@ class TaskStatus(Model, frozen=True):
 
     `closed_ports` are the target ports on which the task has not listened yet. A task with a health or readiness check
     has them only while it is ready. If its program listens elsewhere, `reason` is LISTENS_ELSEWHERE, and `message` says
-    where.
+    where. The reason is AWAITS_EXPOSED_PORT instead if its image exposes such a port, so that it may still open it.
 
     `reason` is the `Reason` value for `error` or `not_ready_reason`, if one applies. `oom_kills` counts the task's
     processes that the kernel has killed for lack of memory.
+
+    `image_volumes` are the paths at which the task needs a named volume; they are stored with its service.
+    `hidden_files` says which of its image's files a volume hides (feature level 10).
+    `has_listened` means that a container has had a TCP listener beyond loopback; it is not set for all that have target
+    ports. `is_initializing` means that a database is filling a new volume, and does not listen yet. `half_initialized`
+    names the task's volumes on which a first start has failed. These three need feature level 10.
+
+    `http_status` is the task's last status in its smoke test, and `previous_http_status` the previous version's status
+    for the same request (feature level 10). See `swarmpy.model.smoke_test`.
     """
 
     state: TaskState
@@ -50,13 +61,20 @@ class TaskStatus(Model, frozen=True):
     closed_ports: tuple[TargetPort, ...] = ()
     reason: str = ""
     oom_kills: int = 0
+    image_volumes: tuple[str, ...] = ()
+    hidden_files: str = ""
+    has_listened: bool = False
+    is_initializing: bool = False
+    half_initialized: tuple[str, ...] = ()
+    http_status: int = 0
+    previous_http_status: int = 0
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
 
         The limit matters because every task's status is held in memory, in messages and in the Raft log.
         """
-        texts = self.message + self.error + self.not_ready_reason
+        texts = self.message + self.error + self.not_ready_reason + self.hidden_files
         if len(texts) <= MAX_STATUS_TEXT_LENGTH and texts.isprintable():
             return self
         return msgspec.structs.replace(
@@ -64,6 +82,7 @@ class TaskStatus(Model, frozen=True):
             message=sanitize_text(self.message),
             error=sanitize_text(self.error),
             not_ready_reason=sanitize_text(self.not_ready_reason),
+            hidden_files=sanitize_text(self.hidden_files),
         )
 
     @property
@@ -94,6 +113,8 @@ class Task(Model, frozen=True):
 
     The scheduler also writes `hostname`, the name that a replica with data keeps (feature level 10). The container has
     it unless its spec sets another. A hook only passes it on.
+
+    The API writes `accepts_data` when a user accepts half initialized volumes (feature level 10).
 
     `status_reason` and `pending_causes` hold the `Reason` values behind the status and `pending_reason`. They are empty
     below feature level 7.
@@ -139,6 +160,13 @@ class Task(Model, frozen=True):
     crash_times: tuple[float, ...] = ()
     oom_times: tuple[float, ...] = ()
     hostname: str = ""
+    hidden_files: str = ""
+    has_listened: bool = False
+    is_initializing: bool = False
+    half_initialized: tuple[str, ...] = ()
+    accepts_data: bool = False
+    http_status: int = 0
+    previous_http_status: int = 0
 
     @property
     def status(self) -> TaskStatus:
@@ -157,6 +185,12 @@ class Task(Model, frozen=True):
             closed_ports=self.closed_ports,
             reason=self.status_reason,
             oom_kills=self.oom_kills,
+            hidden_files=self.hidden_files,
+            has_listened=self.has_listened,
+            is_initializing=self.is_initializing,
+            half_initialized=self.half_initialized,
+            http_status=self.http_status,
+            previous_http_status=self.previous_http_status,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -176,6 +210,12 @@ class Task(Model, frozen=True):
             closed_ports=status.closed_ports,
             status_reason=status.reason,
             oom_kills=status.oom_kills,
+            hidden_files=status.hidden_files,
+            has_listened=status.has_listened,
+            is_initializing=status.is_initializing,
+            half_initialized=status.half_initialized,
+            http_status=status.http_status,
+            previous_http_status=status.previous_http_status,
         )
 
     @property
@@ -234,8 +274,15 @@ class Task(Model, frozen=True):
         shown = ", ".join(map(str, self.closed_ports[:_MAX_PORTS_SHOWN]))
         hidden = len(self.closed_ports) - _MAX_PORTS_SHOWN
         noun = "port" if len(self.closed_ports) == 1 else "ports"
-        elsewhere = f"; {self.message}" if self.status_reason == Reason.LISTENS_ELSEWHERE else ""
+        elsewhere = f"; {self.message}" if self.status_reason in _OTHER_LISTENERS else ""
         return f"nothing listens on {noun} {shown}" + (f" and {hidden} more" if hidden > 0 else "") + elsewhere
+
+    def describe_unserved_ports(self) -> str:
+        """Return the cause and the fix for a task that listens on none of its ports, to follow a subject."""
+        is_elsewhere = self.status_reason in _OTHER_LISTENERS
+        cause = (self.message if self.ready else self.not_ready_reason) if is_elsewhere else "nothing listens there"
+        ports = ", ".join(map(str, self.closed_ports))
+        return f"serves none of its ports ({ports}): {cause}; if the port is wrong, correct or remove it"
 
     @property
     def port_warning(self) -> str:
@@ -243,14 +290,33 @@ class Task(Model, frozen=True):
         return self.port_problem and f"warning: {self.port_problem}"
 
     @property
+    def smoke_test_warning(self) -> str:
+        """The bad status of a task that became ready in spite of it; usually empty."""
+        previous, status = self.previous_http_status, self.http_status
+        if not self.is_endpoint or compare_statuses(previous, status, has_check=True) is SmokeTestResult.PASS:
+            return ""
+        response = f"status {status}" if status > 0 else "no response"
+        return f"its smoke test got {response}{describe_previous(previous, status)}"
+
+    @property
     def readiness_problem(self) -> str:
         """Why the task does not serve all of its ports yet, as far as that is known."""
         return self.not_ready_reason or self.pending_reason or self.port_problem
 
     @property
+    def exit_reason(self) -> str:
+        """Why a task that was meant to keep running has ended by itself."""
+        return self.error or "exited with code 0, but a service's command must keep running"
+
+    @property
+    def data_warning(self) -> str:
+        """Which data or files the task does not see; usually empty."""
+        return "; ".join(filter(None, (self.volume_warning, self.hidden_files if self.is_wanted else "")))
+
+    @property
     def warning(self) -> str:
         """What a user should know about a task that is not failing; usually empty."""
-        return "; ".join(filter(None, (self.volume_warning, self.port_warning)))
+        return "; ".join(filter(None, (self.data_warning, self.port_warning)))
 
     @property
     def occupies_node(self) -> bool:

@@ -8,7 +8,9 @@ import msgspec
 
 from swarmpy.model.constraints import SERVICE, parse
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
-from swarmpy.model.spec import Mount, Placement, ServiceSpec, TaskSpec
+from swarmpy.model.image_volumes import without_image_volumes
+from swarmpy.model.payloads import READ_ONLY_ARCHIVE
+from swarmpy.model.spec import FileReference, Mount, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.volume import OWNER_LABEL
 
 Template = tuple[TaskSpec, set[tuple[object, ...]]]
@@ -33,7 +35,9 @@ def task_template(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
         max_replicas=task.placement.max_replicas,
         strategy=task.placement.strategy,
     )
-    container = msgspec.structs.replace(task.container, mounts=tuple(map(without_owner, task.container.mounts)))
+    mounts = map(without_owner, without_image_volumes(task).container.mounts)
+    secrets = map(_as_read_only, task.container.secrets)
+    container = msgspec.structs.replace(task.container, mounts=tuple(mounts), secrets=tuple(secrets))
     return msgspec.structs.replace(task, placement=distribution, container=container), port_keys
 
 
@@ -45,6 +49,14 @@ def lasting_template(spec: ServiceSpec) -> Template:
     )
     task = replace(spec.task, force_update=0, container=replace(container, secrets=secrets, configs=configs))
     return task_template(task, target_ports(spec))
+
+
+def _as_read_only(reference: FileReference) -> FileReference:
+    """Ignore whether uploaded files are writable, so that the first deploy after an upgrade restarts no database.
+
+    Adding or removing `:ro` still replaces the tasks, since it changes the names of the secrets.
+    """
+    return msgspec.structs.replace(reference, mode=READ_ONLY_ARCHIVE) if reference.archive_part else reference
 
 
 def without_owner(mount: Mount) -> Mount:

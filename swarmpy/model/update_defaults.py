@@ -7,12 +7,25 @@ Docker's defaults instead of a frozen copy of ours.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import Final
+
 from msgspec.structs import replace
 
 from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.image_volumes import is_scratch, uncovering_paths
+from swarmpy.model.mounts import normalize_path
 from swarmpy.model.network import HOST
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, MountType, UpdateOrder
+
+DATABASE_LABEL: Final = "swarmpy.image.database"
+"""The label of a service whose built image is based on a database. Its value is from `database_base`."""
+
+_DATABASES: Final = ("CASSANDRA", "INFLUXDB", "MARIADB", "MONGO", "MYSQL", "PG", "RABBITMQ", "REDIS", "VALKEY")
+"""The official image of each has its version in the environment variable `NAME_VERSION`."""
+
+_DATABASE_IMAGES: Final = {"postgres", "postgis", "pgvector", *(name.lower() for name in _DATABASES if name != "PG")}
 
 
 def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
@@ -20,17 +33,54 @@ def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
     if spec.omitted is None or spec.mode.kind.is_job:
         return spec
     update, rollback = spec.update, spec.rollback
-    omitted, is_stateless = omitted_paths(spec), _is_stateless(spec)
-    # A third party's newer version may have migrated its files, which the older one would then misread.
-    if "update.failure_action" in omitted and (is_stateless or spec.omitted.is_image_built):
+    omitted = omitted_paths(spec)
+    if "update.failure_action" in omitted:  # but see `safe_update_policy`
         update = replace(update, failure_action=FailureAction.ROLLBACK)
     # A service without clients may be a scheduler, which must not run twice.
-    if is_stateless and _has_entry_point(spec) and not _occupies_node_ports(spec):
+    if _is_stateless(spec) and _has_entry_point(spec) and not _occupies_node_ports(spec):
         if "update.order" in omitted:
             update = replace(update, order=UpdateOrder.START_FIRST)
         if "rollback.order" in omitted:  # a service that must not overlap in an update must not in a rollback either
             rollback = replace(rollback, order=update.order)
     return replace(spec, update=update, rollback=rollback)
+
+
+def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec) -> UpdateConfig:
+    """Return the safe settings for the update from `previous` to `spec`."""
+    update = with_safe_defaults(spec).update
+    if previous is not None and has_new_image_for_data(previous, spec) and _has_default_for_data(spec):
+        return replace(update, failure_action=FailureAction.PAUSE)
+    return update
+
+
+def pauses_for_new_image(spec: ServiceSpec) -> bool:
+    """Return whether the default rollback depends on the image, because a new one may migrate the service's data."""
+    return _has_default_for_data(spec) and (not _is_built(spec) or DATABASE_LABEL in spec.labels)
+
+
+def has_new_image_for_data(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
+    """Return whether an update brings a third party's new program: a ready-made image, or a build's database.
+
+    It may migrate the data that it reaches, which the older program would then misread.
+    """
+    if old_spec.task.container.image == new_spec.task.container.image:
+        return False
+    return not _is_built(new_spec) or old_spec.labels.get(DATABASE_LABEL) != new_spec.labels.get(DATABASE_LABEL)
+
+
+def is_database(spec: ServiceSpec) -> bool:
+    """Return whether a service runs a well-known database server, which changes no other service's data."""
+    container = spec.task.container
+    name = container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+    is_known = DATABASE_LABEL in spec.labels or name in _DATABASE_IMAGES
+    # The image also has the client, which a service without a volume may run instead.
+    return is_known and (not _is_stateless(spec) or not (container.command or container.args))
+
+
+def database_base(image_env: Iterable[str]) -> str:
+    """Return the database that an image is based on, such as `PG_VERSION=17.2`; usually empty."""
+    prefixes = tuple(f"{name}_VERSION=" for name in _DATABASES)
+    return " ".join(sorted({entry for entry in image_env if entry.startswith(prefixes)}))
 
 
 def omitted_paths(spec: ServiceSpec) -> list[str]:
@@ -49,9 +99,22 @@ def omitted_paths(spec: ServiceSpec) -> list[str]:
     return [path for path, found in is_omitted.items() if found]
 
 
+def _has_default_for_data(spec: ServiceSpec) -> bool:
+    return "update.failure_action" in omitted_paths(spec) and not _is_stateless(spec)
+
+
+def _is_built(spec: ServiceSpec) -> bool:
+    return spec.omitted is not None and spec.omitted.is_image_built
+
+
 def _is_stateless(spec: ServiceSpec) -> bool:
-    """Return whether the tasks can write to no volume or bind mount, including anonymous volumes and sockets."""
-    return all(mount.read_only or mount.type is MountType.TMPFS for mount in spec.task.container.mounts)
+    """Return whether the tasks can write to no bind mount, including sockets, and to no volume that may hold data."""
+    uncovering = uncovering_paths(spec.task)
+    for mount in (one for one in spec.task.container.mounts if not one.read_only and one.type is not MountType.TMPFS):
+        path = normalize_path(mount.target)
+        if mount.source or not (is_scratch(path) or path in uncovering):
+            return False
+    return True
 
 
 def _has_entry_point(spec: ServiceSpec) -> bool:

@@ -19,6 +19,14 @@ NON_HTTP_PORTS: Final = frozenset(
     {21, 22, 25, 53, 389, 465, 587, 993, 1025, 1433, 1883, 2222, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017}
 )
 """Target ports of well-known other protocols. Any other TCP port is assumed to serve HTTP."""
+_WEB_PORTS: Final = frozenset({80, 81, 1880, 2368, 3000, 3001, 4000, 5000, 5001, 5678, *range(8000, 8100), 8888, 9090})
+
+
+def is_web_port(port: ServicePort) -> bool:
+    """Return whether a port is known to serve plain HTTP: by its protocol, or by its target or published number."""
+    is_other = port.target in NON_HTTP_PORTS or port.target in _TLS_PORTS
+    is_usual = port.target in _WEB_PORTS or port.published in _WEB_PORTS
+    return port.app_protocol is AppProtocol.HTTP or (is_usual and not is_other)
 
 
 def route_url(route: RouteSpec, edge: EdgeSpec) -> str:

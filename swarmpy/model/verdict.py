@@ -1,8 +1,50 @@
-"""The scheduler's evaluation of a node for a service's next task."""
+"""The leader's verdicts: on a service's version, and on a node for the service's next task."""
 
 from __future__ import annotations
 
+import enum
+from typing import Final
+
 from swarmpy.model.base import Model
+from swarmpy.reasons import Reason
+
+RECOVERY_WAIT_S: Final = 60.0
+"""How long a deploy waits for a version that was bad before it began: the longest restart delay, and time to start."""
+
+
+class VerdictState(enum.IntEnum):
+    PENDING = 0
+    GOOD = 1
+    BAD = 2
+
+
+class VersionVerdict(Model, frozen=True):
+    """Whether version `spec_version` of a service works. Read it through `Service.current_verdict`.
+
+    Attributes:
+        reason: the `Reason` value of a bad verdict. A good verdict has NO_TASKS if there was nothing to judge.
+        message: the cause of a bad verdict, and the next command.
+        decided_at: the Unix time since which it has had this state.
+        updated_at: that of the service. Any later change, such as more replicas or a resumed update, is judged again.
+    """
+
+    spec_version: int
+    state: VerdictState = VerdictState.PENDING
+    reason: str = ""
+    message: str = ""
+    decided_at: float = 0.0
+    updated_at: float = 0.0
+
+    @property
+    def is_proven(self) -> bool:
+        """Whether tasks of the version have been seen to work."""
+        return self.state is VerdictState.GOOD and not self.reason
+
+    @property
+    def may_recover(self) -> bool:
+        """Whether the version is bad in a way that a fix of another service or of a node can end."""
+        reasons = (Reason.KEEPS_FAILING, Reason.NOT_READY_IN_TIME, Reason.SMOKE_TEST_FAILED)
+        return self.state is VerdictState.BAD and self.reason in reasons
 
 
 class NodeVerdict(Model, frozen=True):

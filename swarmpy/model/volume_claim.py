@@ -55,6 +55,7 @@ class VolumeClaim(Model, frozen=True):
         is_unchecked: the swarm was restored from a snapshot, and some nodes have yet to report whether they have a
             later copy.
         hostname: the name that the replica keeps; empty if its task had the default one.
+        image: that of the slot's latest task, for a deploy after the service was removed; empty below feature level 10.
     """
 
     id: str
@@ -76,6 +77,7 @@ class VolumeClaim(Model, frozen=True):
     other_copy: OtherCopy | None = None
     is_unchecked: bool = False
     hostname: str = ""
+    image: str = ""
 
     @property
     def owner(self) -> tuple[str, int]:

@@ -51,6 +51,8 @@ class VolumeTransfer(Model, frozen=True):
         stopped: the slots whose tasks were stopped, as `Task.place_key`.
         kept: the volumes on the node that have the data which the transfer has replaced there.
         backups: for a restore, the backup that each volume gets.
+        deploy_id: the rollback with data that it is part of, which decides when it swaps.
+        is_staged: it is part of such a rollback, and its staging volumes are complete.
     """
 
     id: str = ""
@@ -71,6 +73,8 @@ class VolumeTransfer(Model, frozen=True):
     created_at: float = 0.0
     updated_at: float = 0.0
     backups: tuple[RestoredBackup, ...] = ()
+    deploy_id: str = ""
+    is_staged: bool = False
 
     @property
     def name(self) -> str:

@@ -138,8 +138,10 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "SaveSnapshot": Policy(Runs.READ, Role.ADMIN, "save a snapshot", audit=Audit.CALL),
     },
     "Deploys": {
-        "ListDeploys": Policy(Runs.READ, Role.VIEWER, "view deploys"),
-        "GetDeployTicket BeginDeploy EndDeploy": Policy(Runs.LEADER, Role.DEPLOYER, "deploy stacks"),
+        "ListDeploys WaitDeploy": Policy(Runs.READ, Role.VIEWER, "view deploys"),
+        "GetDeployTicket BeginDeploy StageDeploy CommitDeploy EndDeploy": Policy(
+            Runs.LEADER, Role.DEPLOYER, "deploy stacks"
+        ),
     },
     "Access": {
         "WhoAmI": Policy(Runs.READ, None, "identify itself"),
@@ -178,7 +180,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "AcceptVolume DeleteBackups": Policy(Runs.LEADER, Role.ADMIN, "give up backups"),
     },
     "Restores": {
-        "PlanRestore RestoreVolumes FindLostData AdoptData": Policy(Runs.LEADER, Role.ADMIN, "restore volumes")
+        "PlanRestore RestoreVolumes FindLostData AdoptData": Policy(Runs.LEADER, Role.ADMIN, "restore volumes"),
+        "RestoreStack": Policy(Runs.LEADER, Role.ADMIN, "roll back a stack with its data"),
     },
     "Transfers": {
         "AdoptVolumes": Policy(Runs.LEADER, Role.ADMIN, "adopt volumes"),
@@ -197,6 +200,10 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "Stats": {
         "ListServiceStats ListNodeStats ListTaskStats GetStatsHistory": Policy(Runs.LEADER, Role.VIEWER, "view stats"),
+    },
+    "Adoptions": {
+        "GetAdoption SurveyNodes": Policy(Runs.READ, Role.DEPLOYER, "deploy stacks"),
+        "SetAdoption": Policy(Runs.LEADER, Role.ADMIN, "adopt Compose projects"),
     },
     "HostPaths": {"LocatePaths": Policy(Runs.READ, Role.DEPLOYER, "look for paths on the nodes")},
     "Ping": {"PingNodes": Policy(Runs.READ, Role.OPERATOR, "test the network between nodes")},
@@ -249,6 +256,12 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "CheckUpload UploadArchive DiscardArchive": _UPGRADE_NODE,
         "StageRelease SwitchRelease PruneReleases": replace(_UPGRADE_NODE, user_port=False),  # the leader calls these
     },
+    "NodeAdoptions": {
+        "InspectProject PullImage SaveImage TakeOver": _on_node(Role.ADMIN, "adopt Compose projects"),
+        # Not audited before it runs, so that it works on a full disk. The adoption's row is audited.
+        "HandBack": _on_node(Role.ADMIN, "adopt Compose projects", Audit.CHANGES),
+        "SurveyNode": replace(_on_node(Role.ADMIN, "survey a node", Audit.CHANGES), user_port=False),  # for managers
+    },
     "NodePaths": {  # a manager calls it
         "FindPaths": replace(_on_node(Role.ADMIN, "look for paths on a node", Audit.CHANGES), user_port=False),
     },
@@ -270,6 +283,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Payloads": {"GetPayload": _between_nodes(Runs.READ, Nodes.ALL)},
     "Attachments": {"Attach KeepAttached": _between_nodes(Runs.LEADER, Nodes.ALL)},
     "Membership": {"JoinManagers LeaveManagers AdmitNode": _between_nodes(Runs.LEADER, Nodes.MANAGERS)},
+    "ManagerLinks": {"ProbeManagers": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
     "TunnelBroker": {"RequestTunnel": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
     "AuditWriter": {"AppendAudit": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
     "TokenUseWriter": {"StoreTokenUses": _between_nodes(Runs.HERE, Nodes.MANAGERS)},

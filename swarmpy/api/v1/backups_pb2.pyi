@@ -754,6 +754,7 @@ class SaveVolumesRequest(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     NOW_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    PINNED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     """runs the dump command"""
     now: _builtins.float
@@ -766,6 +767,10 @@ class SaveVolumesRequest(_message.Message):
 
     @_builtins.property
     def policy(self) -> _types_pb2.BackupPolicy: ...
+    @_builtins.property
+    def pinned(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the ids of backups that must not expire"""
+
     def __init__(
         self,
         *,
@@ -774,10 +779,11 @@ class SaveVolumesRequest(_message.Message):
         task_id: _builtins.str = ...,
         now: _builtins.float = ...,
         hostname: _builtins.str = ...,
+        pinned: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "now", b"now", "policy", b"policy", "repositories", b"repositories", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "now", b"now", "pinned", b"pinned", "policy", b"policy", "repositories", b"repositories", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

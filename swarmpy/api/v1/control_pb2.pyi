@@ -1398,8 +1398,11 @@ class CheckSpecResponse(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     CONFLICTS_FIELD_NUMBER: _builtins.int
+    DATA_IMAGE_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """the caller"""
+    data_image: _builtins.str
+    """for a new service, the image of its tag that last ran on the data it would find"""
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckSpecResponse.Refusal]: ...
     @_builtins.property
@@ -1422,10 +1425,11 @@ class CheckSpecResponse(_message.Message):
         user: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         conflicts: _abc.Iterable[Global___CheckSpecResponse.Refusal] | None = ...,
+        data_image: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "data_image", b"data_image", "refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

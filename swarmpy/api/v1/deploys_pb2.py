@@ -22,40 +22,73 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from swarmpy.api.v1 import backups_pb2 as swarmpy_dot_api_dot_v1_dot_backups__pb2
 from swarmpy.api.v1 import types_pb2 as swarmpy_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cswarmpy/api/v1/deploys.proto\x12\x0eswarmpy.api.v1\x1a\x1aswarmpy/api/v1/types.proto\"3\n\x0c\x44\x65ployTicket\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x11\n\tissued_at\x18\x02 \x01(\x01\"`\n\x0f\x44\x65ployedService\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0cspec_version\x18\x02 \x01(\x03\x12\x15\n\rspec_revision\x18\x03 \x01(\x03\x12\x12\n\nis_changed\x18\x04 \x01(\x08\"\xdb\x03\n\x0bStackDeploy\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\x03\x12,\n\x06ticket\x18\x04 \x01(\x0b\x32\x1c.swarmpy.api.v1.DeployTicket\x12\x0c\n\x04user\x18\x05 \x01(\t\x12.\n\x06source\x18\x06 \x01(\x0b\x32\x1e.swarmpy.api.v1.SourceRevision\x12\x0f\n\x07subject\x18\x07 \x01(\t\x12\x0e\n\x06\x61uthor\x18\x08 \x01(\t\x12\x31\n\x08services\x18\t \x03(\x0b\x32\x1f.swarmpy.api.v1.DeployedService\x12\x0c\n\x04\x64\x61ta\x18\n \x03(\t\x12\x12\n\nis_partial\x18\x0b \x01(\x08\x12\x14\n\x0cis_submitted\x18\x0c \x01(\x08\x12\x12\n\ncreated_at\x18\r \x01(\x01\x12\x12\n\nupdated_at\x18\x0e \x01(\x01\x12\x10\n\x08\x65nded_at\x18\x0f \x01(\x01\x12,\n\x06result\x18\x10 \x01(\x0e\x32\x1c.swarmpy.api.v1.DeployResult\x12\x0f\n\x07message\x18\x11 \x01(\t\x12\x0c\n\x04urls\x18\x12 \x03(\t\x12\x11\n\tis_undone\x18\x13 \x01(\x08\x12\x0f\n\x07version\x18\x14 \x01(\x03\"\x18\n\x16GetDeployTicketRequest\"G\n\x17GetDeployTicketResponse\x12,\n\x06ticket\x18\x01 \x01(\x0b\x32\x1c.swarmpy.api.v1.DeployTicket\"\xea\x01\n\x12\x42\x65ginDeployRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12,\n\x06ticket\x18\x03 \x01(\x0b\x32\x1c.swarmpy.api.v1.DeployTicket\x12\x10\n\x08services\x18\x04 \x03(\t\x12\x0c\n\x04\x64\x61ta\x18\x05 \x03(\t\x12\x12\n\nis_partial\x18\x06 \x01(\x08\x12.\n\x06source\x18\x07 \x01(\x0b\x32\x1e.swarmpy.api.v1.SourceRevision\x12\x0f\n\x07subject\x18\x08 \x01(\t\x12\x0e\n\x06\x61uthor\x18\t \x01(\t\"B\n\x13\x42\x65ginDeployResponse\x12+\n\x06\x64\x65ploy\x18\x01 \x01(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy\"F\n\x10\x45ndDeployRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x12\n\nhas_failed\x18\x03 \x01(\x08\"\x13\n\x11\x45ndDeployResponse\"#\n\x12ListDeploysRequest\x12\r\n\x05stack\x18\x01 \x01(\t\"C\n\x13ListDeploysResponse\x12,\n\x07\x64\x65ploys\x18\x01 \x03(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy*\xc0\x01\n\x0c\x44\x65ployResult\x12\x1d\n\x19\x44\x45PLOY_RESULT_IN_PROGRESS\x10\x00\x12\x1b\n\x17\x44\x45PLOY_RESULT_SUCCEEDED\x10\x01\x12\x18\n\x14\x44\x45PLOY_RESULT_FAILED\x10\x02\x12\x1d\n\x19\x44\x45PLOY_RESULT_ROLLED_BACK\x10\x03\x12\x1c\n\x18\x44\x45PLOY_RESULT_SUPERSEDED\x10\x04\x12\x1d\n\x19\x44\x45PLOY_RESULT_INTERRUPTED\x10\x05\x32\xef\x02\n\x07\x44\x65ploys\x12\x62\n\x0fGetDeployTicket\x12&.swarmpy.api.v1.GetDeployTicketRequest\x1a\'.swarmpy.api.v1.GetDeployTicketResponse\x12V\n\x0b\x42\x65ginDeploy\x12\".swarmpy.api.v1.BeginDeployRequest\x1a#.swarmpy.api.v1.BeginDeployResponse\x12P\n\tEndDeploy\x12 .swarmpy.api.v1.EndDeployRequest\x1a!.swarmpy.api.v1.EndDeployResponse\x12V\n\x0bListDeploys\x12\".swarmpy.api.v1.ListDeploysRequest\x1a#.swarmpy.api.v1.ListDeploysResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cswarmpy/api/v1/deploys.proto\x12\x0eswarmpy.api.v1\x1a\x1cswarmpy/api/v1/backups.proto\x1a\x1aswarmpy/api/v1/types.proto\"3\n\x0c\x44\x65ployTicket\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x11\n\tissued_at\x18\x02 \x01(\x01\"`\n\x0f\x44\x65ployedService\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0cspec_version\x18\x02 \x01(\x03\x12\x15\n\rspec_revision\x18\x03 \x01(\x03\x12\x12\n\nis_changed\x18\x04 \x01(\x08\"\x83\x04\n\x0bStackDeploy\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\x03\x12,\n\x06ticket\x18\x04 \x01(\x0b\x32\x1c.swarmpy.api.v1.DeployTicket\x12\x0c\n\x04user\x18\x05 \x01(\t\x12.\n\x06source\x18\x06 \x01(\x0b\x32\x1e.swarmpy.api.v1.SourceRevision\x12\x0f\n\x07subject\x18\x07 \x01(\t\x12\x0e\n\x06\x61uthor\x18\x08 \x01(\t\x12\x31\n\x08services\x18\t \x03(\x0b\x32\x1f.swarmpy.api.v1.DeployedService\x12\x0c\n\x04\x64\x61ta\x18\n \x03(\t\x12\x12\n\nis_partial\x18\x0b \x01(\x08\x12\x14\n\x0cis_submitted\x18\x0c \x01(\x08\x12\x12\n\ncreated_at\x18\r \x01(\x01\x12\x12\n\nupdated_at\x18\x0e \x01(\x01\x12\x10\n\x08\x65nded_at\x18\x0f \x01(\x01\x12,\n\x06result\x18\x10 \x01(\x0e\x32\x1c.swarmpy.api.v1.DeployResult\x12\x0f\n\x07message\x18\x11 \x01(\t\x12\x0c\n\x04urls\x18\x12 \x03(\t\x12\x11\n\tis_undone\x18\x13 \x01(\x08\x12\x0f\n\x07version\x18\x14 \x01(\x03\x12&\n\x03run\x18\x15 \x01(\x0b\x32\x19.swarmpy.api.v1.DeployRun\"\x7f\n\x0b\x44\x65ployEvent\x12-\n\x04kind\x18\x01 \x01(\x0e\x32\x1f.swarmpy.api.v1.DeployEventKind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\nservice_id\x18\x03 \x01(\t\x12\x0c\n\x04note\x18\x04 \x01(\t\x12\x11\n\tsuccessor\x18\x05 \x01(\t\")\n\x0bStackObject\x12\x0c\n\x04noun\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\x94\x04\n\tDeployRun\x12*\n\x05phase\x18\x01 \x01(\x0e\x32\x1b.swarmpy.api.v1.DeployPhase\x12\x10\n\x08token_id\x18\x02 \x01(\t\x12\x14\n\x0cstaged_bytes\x18\x03 \x01(\x03\x12\x0e\n\x06\x64igest\x18\x04 \x01(\t\x12\x0e\n\x06pruned\x18\x05 \x03(\t\x12+\n\x06unused\x18\x06 \x03(\x0b\x32\x1b.swarmpy.api.v1.StackObject\x12+\n\x06\x65vents\x18\x07 \x03(\x0b\x32\x1b.swarmpy.api.v1.DeployEvent\x12\x0e\n\x06\x66\x61iled\x18\x08 \x03(\t\x12\x11\n\twaits_for\x18\t \x01(\t\x12\x0f\n\x07\x61waited\x18\n \x03(\t\x12\x15\n\rblocks_detach\x18\x0b \x01(\x08\x12\x0f\n\x07\x61\x64\x64ress\x18\x0c \x01(\t\x12\x14\n\x0cskips_backup\x18\r \x01(\x08\x12\x36\n\x0f\x62\x61\x63kup_requests\x18\x0e \x03(\x0b\x32\x1d.swarmpy.api.v1.BackupRequest\x12\x14\n\x0cis_backed_up\x18\x0f \x01(\x08\x12\x33\n\rrestore_point\x18\x10 \x01(\x0b\x32\x1c.swarmpy.api.v1.RestorePoint\x12,\n\x07restore\x18\x11 \x01(\x0b\x32\x1b.swarmpy.api.v1.DataRestore\x12\x16\n\x0e\x63omplete_dumps\x18\x12 \x03(\t\"D\n\rBackupRequest\x12\x0e\n\x06volume\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x03\x12\x13\n\x0bhas_writers\x18\x03 \x01(\x08\"P\n\x0cSavedService\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0cspec_version\x18\x02 \x01(\x03\x12\r\n\x05image\x18\x03 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x04 \x03(\t\"\xa8\x01\n\x0cRestorePoint\x12\x15\n\rdeploy_number\x18\x01 \x01(\x03\x12\x0f\n\x07updated\x18\x02 \x03(\t\x12.\n\x08services\x18\x03 \x03(\x0b\x32\x1c.swarmpy.api.v1.SavedService\x12/\n\x07\x62\x61\x63kups\x18\x04 \x03(\x0b\x32\x1e.swarmpy.api.v1.RestoredBackup\x12\x0f\n\x07omitted\x18\x05 \x03(\t\"<\n\x0b\x44\x61taRestore\x12\x11\n\ttransfers\x18\x01 \x03(\t\x12\x0c\n\x04held\x18\x02 \x03(\t\x12\x0c\n\x04step\x18\x03 \x01(\t\"\xbd\x01\n\x0e\x44\x65siredService\x12)\n\x04spec\x18\x01 \x01(\x0b\x32\x1b.swarmpy.api.v1.ServiceSpec\x12\r\n\x05\x61\x66ter\x18\x02 \x03(\t\x12\x15\n\rafter_healthy\x18\x03 \x03(\t\x12*\n\x04\x61uth\x18\x04 \x01(\x0b\x32\x1c.swarmpy.api.v1.RegistryAuth\x12.\n\x06source\x18\x05 \x01(\x0b\x32\x1e.swarmpy.api.v1.SourceRevision\"\x18\n\x16GetDeployTicketRequest\"G\n\x17GetDeployTicketResponse\x12,\n\x06ticket\x18\x01 \x01(\x0b\x32\x1c.swarmpy.api.v1.DeployTicket\"\xfd\x01\n\x12\x42\x65ginDeployRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12,\n\x06ticket\x18\x03 \x01(\x0b\x32\x1c.swarmpy.api.v1.DeployTicket\x12\x10\n\x08services\x18\x04 \x03(\t\x12\x0c\n\x04\x64\x61ta\x18\x05 \x03(\t\x12\x12\n\nis_partial\x18\x06 \x01(\x08\x12.\n\x06source\x18\x07 \x01(\x0b\x32\x1e.swarmpy.api.v1.SourceRevision\x12\x0f\n\x07subject\x18\x08 \x01(\t\x12\x0e\n\x06\x61uthor\x18\t \x01(\t\x12\x11\n\tis_staged\x18\n \x01(\x08\"B\n\x13\x42\x65ginDeployResponse\x12+\n\x06\x64\x65ploy\x18\x01 \x01(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy\"f\n\x12StageDeployRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x30\n\x08services\x18\x03 \x03(\x0b\x32\x1e.swarmpy.api.v1.DesiredService\"\x15\n\x13StageDeployResponse\"\x86\x01\n\x13\x43ommitDeployRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\r\n\x05prune\x18\x03 \x01(\x08\x12+\n\x06unused\x18\x04 \x03(\x0b\x32\x1b.swarmpy.api.v1.StackObject\x12\x13\n\x0bskip_backup\x18\x05 \x01(\x08\"C\n\x14\x43ommitDeployResponse\x12+\n\x06\x64\x65ploy\x18\x01 \x01(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy\"0\n\x11WaitDeployRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\"A\n\x12WaitDeployResponse\x12+\n\x06\x64\x65ploy\x18\x01 \x01(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy\"F\n\x10\x45ndDeployRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x12\n\nhas_failed\x18\x03 \x01(\x08\"\x13\n\x11\x45ndDeployResponse\"#\n\x12ListDeploysRequest\x12\r\n\x05stack\x18\x01 \x01(\t\"C\n\x13ListDeploysResponse\x12,\n\x07\x64\x65ploys\x18\x01 \x03(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy*\xc0\x01\n\x0c\x44\x65ployResult\x12\x1d\n\x19\x44\x45PLOY_RESULT_IN_PROGRESS\x10\x00\x12\x1b\n\x17\x44\x45PLOY_RESULT_SUCCEEDED\x10\x01\x12\x18\n\x14\x44\x45PLOY_RESULT_FAILED\x10\x02\x12\x1d\n\x19\x44\x45PLOY_RESULT_ROLLED_BACK\x10\x03\x12\x1c\n\x18\x44\x45PLOY_RESULT_SUPERSEDED\x10\x04\x12\x1d\n\x19\x44\x45PLOY_RESULT_INTERRUPTED\x10\x05*\x8f\x01\n\x0b\x44\x65ployPhase\x12\x18\n\x14\x44\x45PLOY_PHASE_STAGING\x10\x00\x12\x19\n\x15\x44\x45PLOY_PHASE_APPLYING\x10\x01\x12\x18\n\x14\x44\x45PLOY_PHASE_UNDOING\x10\x02\x12\x1a\n\x16\x44\x45PLOY_PHASE_RESTORING\x10\x03\x12\x15\n\x11\x44\x45PLOY_PHASE_DONE\x10\x04*\xaa\x04\n\x0f\x44\x65ployEventKind\x12\x1a\n\x16\x44\x45PLOY_EVENT_KIND_KEPT\x10\x00\x12\x1d\n\x19\x44\x45PLOY_EVENT_KIND_CREATED\x10\x01\x12\x1d\n\x19\x44\x45PLOY_EVENT_KIND_UPDATED\x10\x02\x12\x1d\n\x19\x44\x45PLOY_EVENT_KIND_RETRIED\x10\x03\x12\x1e\n\x1a\x44\x45PLOY_EVENT_KIND_RELEASED\x10\x04\x12\x1d\n\x19\x44\x45PLOY_EVENT_KIND_REMOVED\x10\x05\x12\x1c\n\x18\x44\x45PLOY_EVENT_KIND_PRUNED\x10\x06\x12\x1d\n\x19\x44\x45PLOY_EVENT_KIND_SKIPPED\x10\x07\x12!\n\x1d\x44\x45PLOY_EVENT_KIND_ROLLED_BACK\x10\x08\x12\x1f\n\x1b\x44\x45PLOY_EVENT_KIND_DISCARDED\x10\t\x12\x1f\n\x1b\x44\x45PLOY_EVENT_KIND_RECREATED\x10\n\x12\x1c\n\x18\x44\x45PLOY_EVENT_KIND_STAYED\x10\x0b\x12\x1f\n\x1b\x44\x45PLOY_EVENT_KIND_REAPPLIED\x10\x0c\x12\x1d\n\x19\x44\x45PLOY_EVENT_KIND_WARNING\x10\r\x12\x1d\n\x19\x44\x45PLOY_EVENT_KIND_REFUSED\x10\x0e\x12\x1f\n\x1b\x44\x45PLOY_EVENT_KIND_BACKED_UP\x10\x0f\x12\x1f\n\x1b\x44\x45PLOY_EVENT_KIND_PROTECTED\x10\x10\x32\xf7\x04\n\x07\x44\x65ploys\x12\x62\n\x0fGetDeployTicket\x12&.swarmpy.api.v1.GetDeployTicketRequest\x1a\'.swarmpy.api.v1.GetDeployTicketResponse\x12V\n\x0b\x42\x65ginDeploy\x12\".swarmpy.api.v1.BeginDeployRequest\x1a#.swarmpy.api.v1.BeginDeployResponse\x12V\n\x0bStageDeploy\x12\".swarmpy.api.v1.StageDeployRequest\x1a#.swarmpy.api.v1.StageDeployResponse\x12Y\n\x0c\x43ommitDeploy\x12#.swarmpy.api.v1.CommitDeployRequest\x1a$.swarmpy.api.v1.CommitDeployResponse\x12S\n\nWaitDeploy\x12!.swarmpy.api.v1.WaitDeployRequest\x1a\".swarmpy.api.v1.WaitDeployResponse\x12P\n\tEndDeploy\x12 .swarmpy.api.v1.EndDeployRequest\x1a!.swarmpy.api.v1.EndDeployResponse\x12V\n\x0bListDeploys\x12\".swarmpy.api.v1.ListDeploysRequest\x1a#.swarmpy.api.v1.ListDeploysResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarmpy.api.v1.deploys_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DEPLOYRESULT']._serialized_start=1309
-  _globals['_DEPLOYRESULT']._serialized_end=1501
-  _globals['_DEPLOYTICKET']._serialized_start=76
-  _globals['_DEPLOYTICKET']._serialized_end=127
-  _globals['_DEPLOYEDSERVICE']._serialized_start=129
-  _globals['_DEPLOYEDSERVICE']._serialized_end=225
-  _globals['_STACKDEPLOY']._serialized_start=228
-  _globals['_STACKDEPLOY']._serialized_end=703
-  _globals['_GETDEPLOYTICKETREQUEST']._serialized_start=705
-  _globals['_GETDEPLOYTICKETREQUEST']._serialized_end=729
-  _globals['_GETDEPLOYTICKETRESPONSE']._serialized_start=731
-  _globals['_GETDEPLOYTICKETRESPONSE']._serialized_end=802
-  _globals['_BEGINDEPLOYREQUEST']._serialized_start=805
-  _globals['_BEGINDEPLOYREQUEST']._serialized_end=1039
-  _globals['_BEGINDEPLOYRESPONSE']._serialized_start=1041
-  _globals['_BEGINDEPLOYRESPONSE']._serialized_end=1107
-  _globals['_ENDDEPLOYREQUEST']._serialized_start=1109
-  _globals['_ENDDEPLOYREQUEST']._serialized_end=1179
-  _globals['_ENDDEPLOYRESPONSE']._serialized_start=1181
-  _globals['_ENDDEPLOYRESPONSE']._serialized_end=1200
-  _globals['_LISTDEPLOYSREQUEST']._serialized_start=1202
-  _globals['_LISTDEPLOYSREQUEST']._serialized_end=1237
-  _globals['_LISTDEPLOYSRESPONSE']._serialized_start=1239
-  _globals['_LISTDEPLOYSRESPONSE']._serialized_end=1306
-  _globals['_DEPLOYS']._serialized_start=1504
-  _globals['_DEPLOYS']._serialized_end=1871
+  _globals['_DEPLOYRESULT']._serialized_start=3132
+  _globals['_DEPLOYRESULT']._serialized_end=3324
+  _globals['_DEPLOYPHASE']._serialized_start=3327
+  _globals['_DEPLOYPHASE']._serialized_end=3470
+  _globals['_DEPLOYEVENTKIND']._serialized_start=3473
+  _globals['_DEPLOYEVENTKIND']._serialized_end=4027
+  _globals['_DEPLOYTICKET']._serialized_start=106
+  _globals['_DEPLOYTICKET']._serialized_end=157
+  _globals['_DEPLOYEDSERVICE']._serialized_start=159
+  _globals['_DEPLOYEDSERVICE']._serialized_end=255
+  _globals['_STACKDEPLOY']._serialized_start=258
+  _globals['_STACKDEPLOY']._serialized_end=773
+  _globals['_DEPLOYEVENT']._serialized_start=775
+  _globals['_DEPLOYEVENT']._serialized_end=902
+  _globals['_STACKOBJECT']._serialized_start=904
+  _globals['_STACKOBJECT']._serialized_end=945
+  _globals['_DEPLOYRUN']._serialized_start=948
+  _globals['_DEPLOYRUN']._serialized_end=1480
+  _globals['_BACKUPREQUEST']._serialized_start=1482
+  _globals['_BACKUPREQUEST']._serialized_end=1550
+  _globals['_SAVEDSERVICE']._serialized_start=1552
+  _globals['_SAVEDSERVICE']._serialized_end=1632
+  _globals['_RESTOREPOINT']._serialized_start=1635
+  _globals['_RESTOREPOINT']._serialized_end=1803
+  _globals['_DATARESTORE']._serialized_start=1805
+  _globals['_DATARESTORE']._serialized_end=1865
+  _globals['_DESIREDSERVICE']._serialized_start=1868
+  _globals['_DESIREDSERVICE']._serialized_end=2057
+  _globals['_GETDEPLOYTICKETREQUEST']._serialized_start=2059
+  _globals['_GETDEPLOYTICKETREQUEST']._serialized_end=2083
+  _globals['_GETDEPLOYTICKETRESPONSE']._serialized_start=2085
+  _globals['_GETDEPLOYTICKETRESPONSE']._serialized_end=2156
+  _globals['_BEGINDEPLOYREQUEST']._serialized_start=2159
+  _globals['_BEGINDEPLOYREQUEST']._serialized_end=2412
+  _globals['_BEGINDEPLOYRESPONSE']._serialized_start=2414
+  _globals['_BEGINDEPLOYRESPONSE']._serialized_end=2480
+  _globals['_STAGEDEPLOYREQUEST']._serialized_start=2482
+  _globals['_STAGEDEPLOYREQUEST']._serialized_end=2584
+  _globals['_STAGEDEPLOYRESPONSE']._serialized_start=2586
+  _globals['_STAGEDEPLOYRESPONSE']._serialized_end=2607
+  _globals['_COMMITDEPLOYREQUEST']._serialized_start=2610
+  _globals['_COMMITDEPLOYREQUEST']._serialized_end=2744
+  _globals['_COMMITDEPLOYRESPONSE']._serialized_start=2746
+  _globals['_COMMITDEPLOYRESPONSE']._serialized_end=2813
+  _globals['_WAITDEPLOYREQUEST']._serialized_start=2815
+  _globals['_WAITDEPLOYREQUEST']._serialized_end=2863
+  _globals['_WAITDEPLOYRESPONSE']._serialized_start=2865
+  _globals['_WAITDEPLOYRESPONSE']._serialized_end=2930
+  _globals['_ENDDEPLOYREQUEST']._serialized_start=2932
+  _globals['_ENDDEPLOYREQUEST']._serialized_end=3002
+  _globals['_ENDDEPLOYRESPONSE']._serialized_start=3004
+  _globals['_ENDDEPLOYRESPONSE']._serialized_end=3023
+  _globals['_LISTDEPLOYSREQUEST']._serialized_start=3025
+  _globals['_LISTDEPLOYSREQUEST']._serialized_end=3060
+  _globals['_LISTDEPLOYSRESPONSE']._serialized_start=3062
+  _globals['_LISTDEPLOYSRESPONSE']._serialized_end=3129
+  _globals['_DEPLOYS']._serialized_start=4030
+  _globals['_DEPLOYS']._serialized_end=4661
 # @@protoc_insertion_point(module_scope)

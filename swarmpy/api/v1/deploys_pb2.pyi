@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from swarmpy.api.v1 import backups_pb2 as _backups_pb2
 from swarmpy.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -42,6 +43,72 @@ DEPLOY_RESULT_ROLLED_BACK: DeployResult.ValueType  # 3
 DEPLOY_RESULT_SUPERSEDED: DeployResult.ValueType  # 4
 DEPLOY_RESULT_INTERRUPTED: DeployResult.ValueType  # 5
 Global___DeployResult: _TypeAlias = DeployResult  # noqa: Y015
+
+class _DeployPhase:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _DeployPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DeployPhase.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    DEPLOY_PHASE_STAGING: _DeployPhase.ValueType  # 0
+    DEPLOY_PHASE_APPLYING: _DeployPhase.ValueType  # 1
+    DEPLOY_PHASE_UNDOING: _DeployPhase.ValueType  # 2
+    DEPLOY_PHASE_RESTORING: _DeployPhase.ValueType  # 3
+    DEPLOY_PHASE_DONE: _DeployPhase.ValueType  # 4
+
+class DeployPhase(_DeployPhase, metaclass=_DeployPhaseEnumTypeWrapper): ...
+
+DEPLOY_PHASE_STAGING: DeployPhase.ValueType  # 0
+DEPLOY_PHASE_APPLYING: DeployPhase.ValueType  # 1
+DEPLOY_PHASE_UNDOING: DeployPhase.ValueType  # 2
+DEPLOY_PHASE_RESTORING: DeployPhase.ValueType  # 3
+DEPLOY_PHASE_DONE: DeployPhase.ValueType  # 4
+Global___DeployPhase: _TypeAlias = DeployPhase  # noqa: Y015
+
+class _DeployEventKind:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _DeployEventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DeployEventKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    DEPLOY_EVENT_KIND_KEPT: _DeployEventKind.ValueType  # 0
+    DEPLOY_EVENT_KIND_CREATED: _DeployEventKind.ValueType  # 1
+    DEPLOY_EVENT_KIND_UPDATED: _DeployEventKind.ValueType  # 2
+    DEPLOY_EVENT_KIND_RETRIED: _DeployEventKind.ValueType  # 3
+    DEPLOY_EVENT_KIND_RELEASED: _DeployEventKind.ValueType  # 4
+    DEPLOY_EVENT_KIND_REMOVED: _DeployEventKind.ValueType  # 5
+    DEPLOY_EVENT_KIND_PRUNED: _DeployEventKind.ValueType  # 6
+    DEPLOY_EVENT_KIND_SKIPPED: _DeployEventKind.ValueType  # 7
+    DEPLOY_EVENT_KIND_ROLLED_BACK: _DeployEventKind.ValueType  # 8
+    DEPLOY_EVENT_KIND_DISCARDED: _DeployEventKind.ValueType  # 9
+    DEPLOY_EVENT_KIND_RECREATED: _DeployEventKind.ValueType  # 10
+    DEPLOY_EVENT_KIND_STAYED: _DeployEventKind.ValueType  # 11
+    DEPLOY_EVENT_KIND_REAPPLIED: _DeployEventKind.ValueType  # 12
+    DEPLOY_EVENT_KIND_WARNING: _DeployEventKind.ValueType  # 13
+    DEPLOY_EVENT_KIND_REFUSED: _DeployEventKind.ValueType  # 14
+    DEPLOY_EVENT_KIND_BACKED_UP: _DeployEventKind.ValueType  # 15
+    DEPLOY_EVENT_KIND_PROTECTED: _DeployEventKind.ValueType  # 16
+
+class DeployEventKind(_DeployEventKind, metaclass=_DeployEventKindEnumTypeWrapper): ...
+
+DEPLOY_EVENT_KIND_KEPT: DeployEventKind.ValueType  # 0
+DEPLOY_EVENT_KIND_CREATED: DeployEventKind.ValueType  # 1
+DEPLOY_EVENT_KIND_UPDATED: DeployEventKind.ValueType  # 2
+DEPLOY_EVENT_KIND_RETRIED: DeployEventKind.ValueType  # 3
+DEPLOY_EVENT_KIND_RELEASED: DeployEventKind.ValueType  # 4
+DEPLOY_EVENT_KIND_REMOVED: DeployEventKind.ValueType  # 5
+DEPLOY_EVENT_KIND_PRUNED: DeployEventKind.ValueType  # 6
+DEPLOY_EVENT_KIND_SKIPPED: DeployEventKind.ValueType  # 7
+DEPLOY_EVENT_KIND_ROLLED_BACK: DeployEventKind.ValueType  # 8
+DEPLOY_EVENT_KIND_DISCARDED: DeployEventKind.ValueType  # 9
+DEPLOY_EVENT_KIND_RECREATED: DeployEventKind.ValueType  # 10
+DEPLOY_EVENT_KIND_STAYED: DeployEventKind.ValueType  # 11
+DEPLOY_EVENT_KIND_REAPPLIED: DeployEventKind.ValueType  # 12
+DEPLOY_EVENT_KIND_WARNING: DeployEventKind.ValueType  # 13
+DEPLOY_EVENT_KIND_REFUSED: DeployEventKind.ValueType  # 14
+DEPLOY_EVENT_KIND_BACKED_UP: DeployEventKind.ValueType  # 15
+DEPLOY_EVENT_KIND_PROTECTED: DeployEventKind.ValueType  # 16
+Global___DeployEventKind: _TypeAlias = DeployEventKind  # noqa: Y015
 
 @_typing.final
 class DeployTicket(_message.Message):
@@ -117,6 +184,7 @@ class StackDeploy(_message.Message):
     URLS_FIELD_NUMBER: _builtins.int
     IS_UNDONE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     stack: _builtins.str
     number: _builtins.int
@@ -142,6 +210,8 @@ class StackDeploy(_message.Message):
     def data(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def run(self) -> Global___DeployRun: ...
     def __init__(
         self,
         *,
@@ -165,14 +235,300 @@ class StackDeploy(_message.Message):
         urls: _abc.Iterable[_builtins.str] | None = ...,
         is_undone: _builtins.bool = ...,
         version: _builtins.int = ...,
+        run: Global___DeployRun | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source", "ticket", b"ticket"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["run", b"run", "source", b"source", "ticket", b"ticket"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "created_at", b"created_at", "data", b"data", "ended_at", b"ended_at", "id", b"id", "is_partial", b"is_partial", "is_submitted", b"is_submitted", "is_undone", b"is_undone", "message", b"message", "number", b"number", "result", b"result", "services", b"services", "source", b"source", "stack", b"stack", "subject", b"subject", "ticket", b"ticket", "updated_at", b"updated_at", "urls", b"urls", "user", b"user", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "created_at", b"created_at", "data", b"data", "ended_at", b"ended_at", "id", b"id", "is_partial", b"is_partial", "is_submitted", b"is_submitted", "is_undone", b"is_undone", "message", b"message", "number", b"number", "result", b"result", "run", b"run", "services", b"services", "source", b"source", "stack", b"stack", "subject", b"subject", "ticket", b"ticket", "updated_at", b"updated_at", "urls", b"urls", "user", b"user", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StackDeploy: _TypeAlias = StackDeploy  # noqa: Y015
+
+@_typing.final
+class DeployEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
+    SUCCESSOR_FIELD_NUMBER: _builtins.int
+    kind: Global___DeployEventKind.ValueType
+    name: _builtins.str
+    service_id: _builtins.str
+    note: _builtins.str
+    successor: _builtins.str
+    def __init__(
+        self,
+        *,
+        kind: Global___DeployEventKind.ValueType = ...,
+        name: _builtins.str = ...,
+        service_id: _builtins.str = ...,
+        note: _builtins.str = ...,
+        successor: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "note", b"note", "service_id", b"service_id", "successor", b"successor"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeployEvent: _TypeAlias = DeployEvent  # noqa: Y015
+
+@_typing.final
+class StackObject(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NOUN_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    noun: _builtins.str
+    name: _builtins.str
+    def __init__(
+        self,
+        *,
+        noun: _builtins.str = ...,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "noun", b"noun"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackObject: _TypeAlias = StackObject  # noqa: Y015
+
+@_typing.final
+class DeployRun(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PHASE_FIELD_NUMBER: _builtins.int
+    TOKEN_ID_FIELD_NUMBER: _builtins.int
+    STAGED_BYTES_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    PRUNED_FIELD_NUMBER: _builtins.int
+    UNUSED_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
+    BLOCKS_DETACH_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    SKIPS_BACKUP_FIELD_NUMBER: _builtins.int
+    BACKUP_REQUESTS_FIELD_NUMBER: _builtins.int
+    IS_BACKED_UP_FIELD_NUMBER: _builtins.int
+    RESTORE_POINT_FIELD_NUMBER: _builtins.int
+    RESTORE_FIELD_NUMBER: _builtins.int
+    COMPLETE_DUMPS_FIELD_NUMBER: _builtins.int
+    phase: Global___DeployPhase.ValueType
+    token_id: _builtins.str
+    staged_bytes: _builtins.int
+    digest: _builtins.str
+    waits_for: _builtins.str
+    blocks_detach: _builtins.bool
+    address: _builtins.str
+    skips_backup: _builtins.bool
+    is_backed_up: _builtins.bool
+    @_builtins.property
+    def pruned(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def unused(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackObject]: ...
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeployEvent]: ...
+    @_builtins.property
+    def failed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def awaited(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def backup_requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupRequest]: ...
+    @_builtins.property
+    def restore_point(self) -> Global___RestorePoint: ...
+    @_builtins.property
+    def restore(self) -> Global___DataRestore: ...
+    @_builtins.property
+    def complete_dumps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        phase: Global___DeployPhase.ValueType = ...,
+        token_id: _builtins.str = ...,
+        staged_bytes: _builtins.int = ...,
+        digest: _builtins.str = ...,
+        pruned: _abc.Iterable[_builtins.str] | None = ...,
+        unused: _abc.Iterable[Global___StackObject] | None = ...,
+        events: _abc.Iterable[Global___DeployEvent] | None = ...,
+        failed: _abc.Iterable[_builtins.str] | None = ...,
+        waits_for: _builtins.str = ...,
+        awaited: _abc.Iterable[_builtins.str] | None = ...,
+        blocks_detach: _builtins.bool = ...,
+        address: _builtins.str = ...,
+        skips_backup: _builtins.bool = ...,
+        backup_requests: _abc.Iterable[Global___BackupRequest] | None = ...,
+        is_backed_up: _builtins.bool = ...,
+        restore_point: Global___RestorePoint | None = ...,
+        restore: Global___DataRestore | None = ...,
+        complete_dumps: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["restore", b"restore", "restore_point", b"restore_point"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "awaited", b"awaited", "backup_requests", b"backup_requests", "blocks_detach", b"blocks_detach", "complete_dumps", b"complete_dumps", "digest", b"digest", "events", b"events", "failed", b"failed", "is_backed_up", b"is_backed_up", "phase", b"phase", "pruned", b"pruned", "restore", b"restore", "restore_point", b"restore_point", "skips_backup", b"skips_backup", "staged_bytes", b"staged_bytes", "token_id", b"token_id", "unused", b"unused", "waits_for", b"waits_for"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeployRun: _TypeAlias = DeployRun  # noqa: Y015
+
+@_typing.final
+class BackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    HAS_WRITERS_FIELD_NUMBER: _builtins.int
+    volume: _builtins.str
+    number: _builtins.int
+    has_writers: _builtins.bool
+    def __init__(
+        self,
+        *,
+        volume: _builtins.str = ...,
+        number: _builtins.int = ...,
+        has_writers: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_writers", b"has_writers", "number", b"number", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupRequest: _TypeAlias = BackupRequest  # noqa: Y015
+
+@_typing.final
+class SavedService(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SPEC_VERSION_FIELD_NUMBER: _builtins.int
+    IMAGE_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    spec_version: _builtins.int
+    image: _builtins.str
+    @_builtins.property
+    def after(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        spec_version: _builtins.int = ...,
+        image: _builtins.str = ...,
+        after: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "image", b"image", "name", b"name", "spec_version", b"spec_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SavedService: _TypeAlias = SavedService  # noqa: Y015
+
+@_typing.final
+class RestorePoint(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEPLOY_NUMBER_FIELD_NUMBER: _builtins.int
+    UPDATED_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
+    deploy_number: _builtins.int
+    @_builtins.property
+    def updated(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___SavedService]: ...
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[_backups_pb2.RestoredBackup]: ...
+    @_builtins.property
+    def omitted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        deploy_number: _builtins.int = ...,
+        updated: _abc.Iterable[_builtins.str] | None = ...,
+        services: _abc.Iterable[Global___SavedService] | None = ...,
+        backups: _abc.Iterable[_backups_pb2.RestoredBackup] | None = ...,
+        omitted: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "deploy_number", b"deploy_number", "omitted", b"omitted", "services", b"services", "updated", b"updated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestorePoint: _TypeAlias = RestorePoint  # noqa: Y015
+
+@_typing.final
+class DataRestore(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TRANSFERS_FIELD_NUMBER: _builtins.int
+    HELD_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    step: _builtins.str
+    """empty: copying"""
+    @_builtins.property
+    def transfers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def held(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        transfers: _abc.Iterable[_builtins.str] | None = ...,
+        held: _abc.Iterable[_builtins.str] | None = ...,
+        step: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["held", b"held", "step", b"step", "transfers", b"transfers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataRestore: _TypeAlias = DataRestore  # noqa: Y015
+
+@_typing.final
+class DesiredService(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SPEC_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    AFTER_HEALTHY_FIELD_NUMBER: _builtins.int
+    AUTH_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def spec(self) -> _types_pb2.ServiceSpec: ...
+    @_builtins.property
+    def after(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def after_healthy(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def auth(self) -> _types_pb2.RegistryAuth: ...
+    @_builtins.property
+    def source(self) -> _types_pb2.SourceRevision: ...
+    def __init__(
+        self,
+        *,
+        spec: _types_pb2.ServiceSpec | None = ...,
+        after: _abc.Iterable[_builtins.str] | None = ...,
+        after_healthy: _abc.Iterable[_builtins.str] | None = ...,
+        auth: _types_pb2.RegistryAuth | None = ...,
+        source: _types_pb2.SourceRevision | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "after_healthy", b"after_healthy", "auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DesiredService: _TypeAlias = DesiredService  # noqa: Y015
 
 @_typing.final
 class GetDeployTicketRequest(_message.Message):
@@ -222,11 +578,14 @@ class BeginDeployRequest(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
     AUTHOR_FIELD_NUMBER: _builtins.int
+    IS_STAGED_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     stack: _builtins.str
     is_partial: _builtins.bool
     subject: _builtins.str
     author: _builtins.str
+    is_staged: _builtins.bool
+    """the leader makes the changes of services: see StageDeploy"""
     @_builtins.property
     def ticket(self) -> Global___DeployTicket: ...
     @_builtins.property
@@ -251,10 +610,11 @@ class BeginDeployRequest(_message.Message):
         source: _types_pb2.SourceRevision | None = ...,
         subject: _builtins.str = ...,
         author: _builtins.str = ...,
+        is_staged: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source", "ticket", b"ticket"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "data", b"data", "is_partial", b"is_partial", "request_id", b"request_id", "services", b"services", "source", b"source", "stack", b"stack", "subject", b"subject", "ticket", b"ticket"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "data", b"data", "is_partial", b"is_partial", "is_staged", b"is_staged", "request_id", b"request_id", "services", b"services", "source", b"source", "stack", b"stack", "subject", b"subject", "ticket", b"ticket"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -279,6 +639,145 @@ class BeginDeployResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BeginDeployResponse: _TypeAlias = BeginDeployResponse  # noqa: Y015
+
+@_typing.final
+class StageDeployRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    id: _builtins.str
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___DesiredService]: ...
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        id: _builtins.str = ...,
+        services: _abc.Iterable[Global___DesiredService] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "request_id", b"request_id", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StageDeployRequest: _TypeAlias = StageDeployRequest  # noqa: Y015
+
+@_typing.final
+class StageDeployResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StageDeployResponse: _TypeAlias = StageDeployResponse  # noqa: Y015
+
+@_typing.final
+class CommitDeployRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    PRUNE_FIELD_NUMBER: _builtins.int
+    UNUSED_FIELD_NUMBER: _builtins.int
+    SKIP_BACKUP_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    id: _builtins.str
+    prune: _builtins.bool
+    """remove the stack's other services once the deploy has succeeded"""
+    skip_backup: _builtins.bool
+    """make no backups before a ready-made image changes"""
+    @_builtins.property
+    def unused(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackObject]:
+        """and then these"""
+
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        id: _builtins.str = ...,
+        prune: _builtins.bool = ...,
+        unused: _abc.Iterable[Global___StackObject] | None = ...,
+        skip_backup: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "prune", b"prune", "request_id", b"request_id", "skip_backup", b"skip_backup", "unused", b"unused"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CommitDeployRequest: _TypeAlias = CommitDeployRequest  # noqa: Y015
+
+@_typing.final
+class CommitDeployResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEPLOY_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def deploy(self) -> Global___StackDeploy: ...
+    def __init__(
+        self,
+        *,
+        deploy: Global___StackDeploy | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deploy", b"deploy"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deploy", b"deploy"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CommitDeployResponse: _TypeAlias = CommitDeployResponse  # noqa: Y015
+
+@_typing.final
+class WaitDeployRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    version: _builtins.int
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaitDeployRequest: _TypeAlias = WaitDeployRequest  # noqa: Y015
+
+@_typing.final
+class WaitDeployResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEPLOY_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def deploy(self) -> Global___StackDeploy: ...
+    def __init__(
+        self,
+        *,
+        deploy: Global___StackDeploy | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deploy", b"deploy"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deploy", b"deploy"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaitDeployResponse: _TypeAlias = WaitDeployResponse  # noqa: Y015
 
 @_typing.final
 class EndDeployRequest(_message.Message):

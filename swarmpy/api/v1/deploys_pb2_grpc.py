@@ -44,6 +44,21 @@ class DeploysStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.BeginDeployRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.BeginDeployResponse.FromString,
                 _registered_method=True)
+        self.StageDeploy = channel.unary_unary(
+                '/swarmpy.api.v1.Deploys/StageDeploy',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.StageDeployRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.StageDeployResponse.FromString,
+                _registered_method=True)
+        self.CommitDeploy = channel.unary_unary(
+                '/swarmpy.api.v1.Deploys/CommitDeploy',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.CommitDeployRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.CommitDeployResponse.FromString,
+                _registered_method=True)
+        self.WaitDeploy = channel.unary_unary(
+                '/swarmpy.api.v1.Deploys/WaitDeploy',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.WaitDeployRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.WaitDeployResponse.FromString,
+                _registered_method=True)
         self.EndDeploy = channel.unary_unary(
                 '/swarmpy.api.v1.Deploys/EndDeploy',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.EndDeployRequest.SerializeToString,
@@ -74,6 +89,27 @@ class DeploysServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def StageDeploy(self, request, context):
+        """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CommitDeploy(self, request, context):
+        """Has the leader carry out a deploy whose services are all staged, with the caller's rights.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WaitDeploy(self, request, context):
+        """Returns a deploy once its version differs from the request's, or after a few seconds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def EndDeploy(self, request, context):
         """Records that the client will make no more changes. The managers derive the result from the services.
         """
@@ -99,6 +135,21 @@ def add_DeploysServicer_to_server(servicer, server):
                     servicer.BeginDeploy,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.BeginDeployRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.BeginDeployResponse.SerializeToString,
+            ),
+            'StageDeploy': grpc.unary_unary_rpc_method_handler(
+                    servicer.StageDeploy,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.StageDeployRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.StageDeployResponse.SerializeToString,
+            ),
+            'CommitDeploy': grpc.unary_unary_rpc_method_handler(
+                    servicer.CommitDeploy,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.CommitDeployRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.CommitDeployResponse.SerializeToString,
+            ),
+            'WaitDeploy': grpc.unary_unary_rpc_method_handler(
+                    servicer.WaitDeploy,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.WaitDeployRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_deploys__pb2.WaitDeployResponse.SerializeToString,
             ),
             'EndDeploy': grpc.unary_unary_rpc_method_handler(
                     servicer.EndDeploy,
@@ -165,6 +216,87 @@ class Deploys:
             '/swarmpy.api.v1.Deploys/BeginDeploy',
             swarmpy_dot_api_dot_v1_dot_deploys__pb2.BeginDeployRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_deploys__pb2.BeginDeployResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StageDeploy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Deploys/StageDeploy',
+            swarmpy_dot_api_dot_v1_dot_deploys__pb2.StageDeployRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_deploys__pb2.StageDeployResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CommitDeploy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Deploys/CommitDeploy',
+            swarmpy_dot_api_dot_v1_dot_deploys__pb2.CommitDeployRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_deploys__pb2.CommitDeployResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WaitDeploy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Deploys/WaitDeploy',
+            swarmpy_dot_api_dot_v1_dot_deploys__pb2.WaitDeployRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_deploys__pb2.WaitDeployResponse.FromString,
             options,
             channel_credentials,
             insecure,

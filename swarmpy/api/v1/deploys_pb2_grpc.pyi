@@ -37,6 +37,12 @@ class DeploysStub:
     """Records a deploy before its first change. OUT_OF_SEQUENCE if one with a later ticket has begun. From then on, that
     also applies to each write that has the deploy's id as `in_deploy`.
     """
+    StageDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.StageDeployRequest, _deploys_pb2.StageDeployResponse]
+    """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time."""
+    CommitDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.CommitDeployRequest, _deploys_pb2.CommitDeployResponse]
+    """Has the leader carry out a deploy whose services are all staged, with the caller's rights."""
+    WaitDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.WaitDeployRequest, _deploys_pb2.WaitDeployResponse]
+    """Returns a deploy once its version differs from the request's, or after a few seconds."""
     EndDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.EndDeployRequest, _deploys_pb2.EndDeployResponse]
     """Records that the client will make no more changes. The managers derive the result from the services."""
     ListDeploys: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.ListDeploysRequest, _deploys_pb2.ListDeploysResponse]
@@ -50,6 +56,12 @@ class DeploysAsyncStub(DeploysStub):
     """Records a deploy before its first change. OUT_OF_SEQUENCE if one with a later ticket has begun. From then on, that
     also applies to each write that has the deploy's id as `in_deploy`.
     """
+    StageDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.StageDeployRequest, _deploys_pb2.StageDeployResponse]  # type: ignore[assignment]
+    """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time."""
+    CommitDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.CommitDeployRequest, _deploys_pb2.CommitDeployResponse]  # type: ignore[assignment]
+    """Has the leader carry out a deploy whose services are all staged, with the caller's rights."""
+    WaitDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.WaitDeployRequest, _deploys_pb2.WaitDeployResponse]  # type: ignore[assignment]
+    """Returns a deploy once its version differs from the request's, or after a few seconds."""
     EndDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.EndDeployRequest, _deploys_pb2.EndDeployResponse]  # type: ignore[assignment]
     """Records that the client will make no more changes. The managers derive the result from the services."""
     ListDeploys: _aio.UnaryUnaryMultiCallable[_deploys_pb2.ListDeploysRequest, _deploys_pb2.ListDeploysResponse]  # type: ignore[assignment]
@@ -72,6 +84,30 @@ class DeploysServicer(metaclass=_abc_1.ABCMeta):
         """Records a deploy before its first change. OUT_OF_SEQUENCE if one with a later ticket has begun. From then on, that
         also applies to each write that has the deploy's id as `in_deploy`.
         """
+
+    @_abc_1.abstractmethod
+    def StageDeploy(
+        self,
+        request: _deploys_pb2.StageDeployRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_deploys_pb2.StageDeployResponse, _abc.Awaitable[_deploys_pb2.StageDeployResponse]]:
+        """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time."""
+
+    @_abc_1.abstractmethod
+    def CommitDeploy(
+        self,
+        request: _deploys_pb2.CommitDeployRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_deploys_pb2.CommitDeployResponse, _abc.Awaitable[_deploys_pb2.CommitDeployResponse]]:
+        """Has the leader carry out a deploy whose services are all staged, with the caller's rights."""
+
+    @_abc_1.abstractmethod
+    def WaitDeploy(
+        self,
+        request: _deploys_pb2.WaitDeployRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_deploys_pb2.WaitDeployResponse, _abc.Awaitable[_deploys_pb2.WaitDeployResponse]]:
+        """Returns a deploy once its version differs from the request's, or after a few seconds."""
 
     @_abc_1.abstractmethod
     def EndDeploy(

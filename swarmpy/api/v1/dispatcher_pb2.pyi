@@ -867,6 +867,10 @@ class AssignedTask(_message.Message):
     PORT_HISTORY_FIELD_NUMBER: _builtins.int
     REQUIRED_COPIES_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    KEEPS_FILES_FIELD_NUMBER: _builtins.int
+    REPORTS_IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
+    FIRST_START_S_FIELD_NUMBER: _builtins.int
+    ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -885,6 +889,14 @@ class AssignedTask(_message.Message):
     """the node's id, if the task is identified within its service by node rather than by slot"""
     hostname: _builtins.str
     """replaces the default hostname"""
+    keeps_files: _builtins.bool
+    """report and keep the data that the task writes outside its volumes"""
+    reports_image_volumes: _builtins.bool
+    """the worker reports the paths that need a named volume, and waits for them"""
+    first_start_s: _builtins.float
+    """how long a first start on new data may take; 0 if it is a start like any other"""
+    accepts_data: _builtins.bool
+    """a user has accepted the task's half initialized volumes"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.NetworkAddress]: ...
     @_builtins.property
@@ -911,10 +923,14 @@ class AssignedTask(_message.Message):
         port_history: _types_pb2.PortHistory | None = ...,
         required_copies: _abc.Mapping[_builtins.str, Global___VolumeCopy] | None = ...,
         hostname: _builtins.str = ...,
+        keeps_files: _builtins.bool = ...,
+        reports_image_volumes: _builtins.bool = ...,
+        first_start_s: _builtins.float = ...,
+        accepts_data: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["port_history", b"port_history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired_reason", b"desired_reason", "desired_state", b"desired_state", "hostname", b"hostname", "id", b"id", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "required_copies", b"required_copies", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

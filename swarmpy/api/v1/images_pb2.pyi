@@ -770,11 +770,14 @@ class ResolveImageRequest(_message.Message):
     AUTH_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    MANIFESTS_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     platforms: _builtins.bool
     """also return the image's platforms"""
     volumes: _builtins.bool
     """also return the paths of its VOLUME instructions"""
+    manifests: _builtins.bool
+    """also return the manifests of an index"""
     @_builtins.property
     def auth(self) -> _types_pb2.RegistryAuth: ...
     def __init__(
@@ -784,10 +787,11 @@ class ResolveImageRequest(_message.Message):
         auth: _types_pb2.RegistryAuth | None = ...,
         platforms: _builtins.bool = ...,
         volumes: _builtins.bool = ...,
+        manifests: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "platforms", b"platforms", "reference", b"reference", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "manifests", b"manifests", "platforms", b"platforms", "reference", b"reference", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -819,12 +823,33 @@ Global___ImageTagsResponse: _TypeAlias = ImageTagsResponse  # noqa: Y015
 class ResolveImageResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ManifestsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     REFERENCE_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
     MEDIA_TYPE_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    MANIFESTS_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """with the digest, in its short form"""
     digest: _builtins.str
@@ -839,6 +864,10 @@ class ResolveImageResponse(_message.Message):
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """only if requested"""
 
+    @_builtins.property
+    def manifests(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """platforms by digest; only if requested"""
+
     def __init__(
         self,
         *,
@@ -848,10 +877,11 @@ class ResolveImageResponse(_message.Message):
         size_bytes: _builtins.int = ...,
         platforms: _abc.Iterable[_builtins.str] | None = ...,
         volumes: _abc.Iterable[_builtins.str] | None = ...,
+        manifests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "media_type", b"media_type", "platforms", b"platforms", "reference", b"reference", "size_bytes", b"size_bytes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "manifests", b"manifests", "media_type", b"media_type", "platforms", b"platforms", "reference", b"reference", "size_bytes", b"size_bytes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,23 +25,29 @@ _sym_db = _symbol_database.Default()
 from swarmpy.api.v1 import node_pb2 as swarmpy_dot_api_dot_v1_dot_node__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fswarmpy/api/v1/membership.proto\x12\x0eswarmpy.api.v1\x1a\x19swarmpy/api/v1/node.proto\"N\n\x13JoinManagersRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04\x61\x64\x64r\x18\x02 \x01(\t\x12\x15\n\rfeature_level\x18\x03 \x01(\x03\"n\n\x14JoinManagersResponse\x12\x11\n\tmember_id\x18\x01 \x01(\x03\x12,\n\x07members\x18\x02 \x03(\x0b\x32\x1b.swarmpy.api.v1.GroupMember\x12\x15\n\rfeature_level\x18\x03 \x01(\x03\"?\n\x0bGroupMember\x12\x11\n\tmember_id\x18\x01 \x01(\x03\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0c\n\x04\x61\x64\x64r\x18\x03 \x01(\t\"*\n\x14LeaveManagersRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\"\x17\n\x15LeaveManagersResponse2\xa5\x02\n\nMembership\x12Y\n\x0cJoinManagers\x12#.swarmpy.api.v1.JoinManagersRequest\x1a$.swarmpy.api.v1.JoinManagersResponse\x12\\\n\rLeaveManagers\x12$.swarmpy.api.v1.LeaveManagersRequest\x1a%.swarmpy.api.v1.LeaveManagersResponse\x12^\n\tAdmitNode\x12\'.swarmpy.api.v1.IssueCertificateRequest\x1a(.swarmpy.api.v1.IssueCertificateResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fswarmpy/api/v1/membership.proto\x12\x0eswarmpy.api.v1\x1a\x19swarmpy/api/v1/node.proto\"\x16\n\x14ProbeManagersRequest\"+\n\x15ProbeManagersResponse\x12\x12\n\nmember_ids\x18\x01 \x03(\x03\"N\n\x13JoinManagersRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04\x61\x64\x64r\x18\x02 \x01(\t\x12\x15\n\rfeature_level\x18\x03 \x01(\x03\"n\n\x14JoinManagersResponse\x12\x11\n\tmember_id\x18\x01 \x01(\x03\x12,\n\x07members\x18\x02 \x03(\x0b\x32\x1b.swarmpy.api.v1.GroupMember\x12\x15\n\rfeature_level\x18\x03 \x01(\x03\"?\n\x0bGroupMember\x12\x11\n\tmember_id\x18\x01 \x01(\x03\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0c\n\x04\x61\x64\x64r\x18\x03 \x01(\t\"*\n\x14LeaveManagersRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\"\x17\n\x15LeaveManagersResponse2\xa5\x02\n\nMembership\x12Y\n\x0cJoinManagers\x12#.swarmpy.api.v1.JoinManagersRequest\x1a$.swarmpy.api.v1.JoinManagersResponse\x12\\\n\rLeaveManagers\x12$.swarmpy.api.v1.LeaveManagersRequest\x1a%.swarmpy.api.v1.LeaveManagersResponse\x12^\n\tAdmitNode\x12\'.swarmpy.api.v1.IssueCertificateRequest\x1a(.swarmpy.api.v1.IssueCertificateResponse2l\n\x0cManagerLinks\x12\\\n\rProbeManagers\x12$.swarmpy.api.v1.ProbeManagersRequest\x1a%.swarmpy.api.v1.ProbeManagersResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarmpy.api.v1.membership_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_JOINMANAGERSREQUEST']._serialized_start=78
-  _globals['_JOINMANAGERSREQUEST']._serialized_end=156
-  _globals['_JOINMANAGERSRESPONSE']._serialized_start=158
-  _globals['_JOINMANAGERSRESPONSE']._serialized_end=268
-  _globals['_GROUPMEMBER']._serialized_start=270
-  _globals['_GROUPMEMBER']._serialized_end=333
-  _globals['_LEAVEMANAGERSREQUEST']._serialized_start=335
-  _globals['_LEAVEMANAGERSREQUEST']._serialized_end=377
-  _globals['_LEAVEMANAGERSRESPONSE']._serialized_start=379
-  _globals['_LEAVEMANAGERSRESPONSE']._serialized_end=402
-  _globals['_MEMBERSHIP']._serialized_start=405
-  _globals['_MEMBERSHIP']._serialized_end=698
+  _globals['_PROBEMANAGERSREQUEST']._serialized_start=78
+  _globals['_PROBEMANAGERSREQUEST']._serialized_end=100
+  _globals['_PROBEMANAGERSRESPONSE']._serialized_start=102
+  _globals['_PROBEMANAGERSRESPONSE']._serialized_end=145
+  _globals['_JOINMANAGERSREQUEST']._serialized_start=147
+  _globals['_JOINMANAGERSREQUEST']._serialized_end=225
+  _globals['_JOINMANAGERSRESPONSE']._serialized_start=227
+  _globals['_JOINMANAGERSRESPONSE']._serialized_end=337
+  _globals['_GROUPMEMBER']._serialized_start=339
+  _globals['_GROUPMEMBER']._serialized_end=402
+  _globals['_LEAVEMANAGERSREQUEST']._serialized_start=404
+  _globals['_LEAVEMANAGERSREQUEST']._serialized_end=446
+  _globals['_LEAVEMANAGERSRESPONSE']._serialized_start=448
+  _globals['_LEAVEMANAGERSRESPONSE']._serialized_end=471
+  _globals['_MEMBERSHIP']._serialized_start=474
+  _globals['_MEMBERSHIP']._serialized_end=767
+  _globals['_MANAGERLINKS']._serialized_start=769
+  _globals['_MANAGERLINKS']._serialized_end=877
 # @@protoc_insertion_point(module_scope)

@@ -185,3 +185,76 @@ class Membership:
             timeout,
             metadata,
             _registered_method=True)
+
+
+class ManagerLinksStub:
+    """Missing associated documentation comment in .proto file."""
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.ProbeManagers = channel.unary_unary(
+                '/swarmpy.api.v1.ManagerLinks/ProbeManagers',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_membership__pb2.ProbeManagersRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_membership__pb2.ProbeManagersResponse.FromString,
+                _registered_method=True)
+
+
+class ManagerLinksServicer:
+    """Missing associated documentation comment in .proto file."""
+
+    def ProbeManagers(self, request, context):
+        """Returns the managers that the receiver can reach. The leader calls it while a voter is silent. It is not forwarded.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_ManagerLinksServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'ProbeManagers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ProbeManagers,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_membership__pb2.ProbeManagersRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_membership__pb2.ProbeManagersResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'swarmpy.api.v1.ManagerLinks', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('swarmpy.api.v1.ManagerLinks', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class ManagerLinks:
+    """Missing associated documentation comment in .proto file."""
+
+    @staticmethod
+    def ProbeManagers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.ManagerLinks/ProbeManagers',
+            swarmpy_dot_api_dot_v1_dot_membership__pb2.ProbeManagersRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_membership__pb2.ProbeManagersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

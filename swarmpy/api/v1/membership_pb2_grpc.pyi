@@ -75,3 +75,28 @@ class MembershipServicer(metaclass=_abc_1.ABCMeta):
         """Handles a join request forwarded from another manager's bootstrap port, since only the leader can add a node."""
 
 def add_MembershipServicer_to_server(servicer: MembershipServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
+class ManagerLinksStub:
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ManagerLinksAsyncStub: ...
+    ProbeManagers: _grpc.UnaryUnaryMultiCallable[_membership_pb2.ProbeManagersRequest, _membership_pb2.ProbeManagersResponse]
+    """Returns the managers that the receiver can reach. The leader calls it while a voter is silent. It is not forwarded."""
+
+@_typing.type_check_only
+class ManagerLinksAsyncStub(ManagerLinksStub):
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    ProbeManagers: _aio.UnaryUnaryMultiCallable[_membership_pb2.ProbeManagersRequest, _membership_pb2.ProbeManagersResponse]  # type: ignore[assignment]
+    """Returns the managers that the receiver can reach. The leader calls it while a voter is silent. It is not forwarded."""
+
+class ManagerLinksServicer(metaclass=_abc_1.ABCMeta):
+    @_abc_1.abstractmethod
+    def ProbeManagers(
+        self,
+        request: _membership_pb2.ProbeManagersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_membership_pb2.ProbeManagersResponse, _abc.Awaitable[_membership_pb2.ProbeManagersResponse]]:
+        """Returns the managers that the receiver can reach. The leader calls it while a voter is silent. It is not forwarded."""
+
+def add_ManagerLinksServicer_to_server(servicer: ManagerLinksServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

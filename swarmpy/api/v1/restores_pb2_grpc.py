@@ -46,6 +46,11 @@ class RestoresStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreVolumesRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.PlanRestoreResponse.FromString,
                 _registered_method=True)
+        self.RestoreStack = channel.unary_unary(
+                '/swarmpy.api.v1.Restores/RestoreStack',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackResponse.FromString,
+                _registered_method=True)
         self.FindLostData = channel.unary_unary(
                 '/swarmpy.api.v1.Restores/FindLostData',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.FindLostDataRequest.SerializeToString,
@@ -71,6 +76,14 @@ class RestoresServicer:
 
     def PlanRestore(self, request, context):
         """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreStack(self, request, context):
+        """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
+        as a deploy.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -102,6 +115,11 @@ def add_RestoresServicer_to_server(servicer, server):
                     servicer.PlanRestore,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreVolumesRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.PlanRestoreResponse.SerializeToString,
+            ),
+            'RestoreStack': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreStack,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackResponse.SerializeToString,
             ),
             'FindLostData': grpc.unary_unary_rpc_method_handler(
                     servicer.FindLostData,
@@ -169,6 +187,33 @@ class Restores:
             '/swarmpy.api.v1.Restores/PlanRestore',
             swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreVolumesRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_restores__pb2.PlanRestoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreStack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Restores/RestoreStack',
+            swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -38,6 +38,10 @@ class RestoresStub:
     """Selects the backups, and stores the transfer that restores them."""
     PlanRestore: _grpc.UnaryUnaryMultiCallable[_restores_pb2.RestoreVolumesRequest, _restores_pb2.PlanRestoreResponse]
     """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field."""
+    RestoreStack: _grpc.UnaryUnaryMultiCallable[_restores_pb2.RestoreStackRequest, _restores_pb2.RestoreStackResponse]
+    """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
+    as a deploy.
+    """
     FindLostData: _grpc.UnaryUnaryMultiCallable[_restores_pb2.FindLostDataRequest, _restores_pb2.FindLostDataResponse]
     """Returns the data that replicas have on nodes that are down or removed."""
     AdoptData: _grpc.UnaryUnaryMultiCallable[_restores_pb2.AdoptDataRequest, _restores_pb2.AdoptDataResponse]
@@ -52,6 +56,10 @@ class RestoresAsyncStub(RestoresStub):
     """Selects the backups, and stores the transfer that restores them."""
     PlanRestore: _aio.UnaryUnaryMultiCallable[_restores_pb2.RestoreVolumesRequest, _restores_pb2.PlanRestoreResponse]  # type: ignore[assignment]
     """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field."""
+    RestoreStack: _aio.UnaryUnaryMultiCallable[_restores_pb2.RestoreStackRequest, _restores_pb2.RestoreStackResponse]  # type: ignore[assignment]
+    """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
+    as a deploy.
+    """
     FindLostData: _aio.UnaryUnaryMultiCallable[_restores_pb2.FindLostDataRequest, _restores_pb2.FindLostDataResponse]  # type: ignore[assignment]
     """Returns the data that replicas have on nodes that are down or removed."""
     AdoptData: _aio.UnaryUnaryMultiCallable[_restores_pb2.AdoptDataRequest, _restores_pb2.AdoptDataResponse]  # type: ignore[assignment]
@@ -75,6 +83,16 @@ class RestoresServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_restores_pb2.PlanRestoreResponse, _abc.Awaitable[_restores_pb2.PlanRestoreResponse]]:
         """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field."""
+
+    @_abc_1.abstractmethod
+    def RestoreStack(
+        self,
+        request: _restores_pb2.RestoreStackRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_restores_pb2.RestoreStackResponse, _abc.Awaitable[_restores_pb2.RestoreStackResponse]]:
+        """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
+        as a deploy.
+        """
 
     @_abc_1.abstractmethod
     def FindLostData(

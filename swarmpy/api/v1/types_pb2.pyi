@@ -524,6 +524,23 @@ RELEASE_ACTION_PROMOTE: ReleaseAction.ValueType  # 3
 RELEASE_ACTION_ABORT: ReleaseAction.ValueType  # 4
 Global___ReleaseAction: _TypeAlias = ReleaseAction  # noqa: Y015
 
+class _VerdictState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VerdictStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VerdictState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VERDICT_STATE_PENDING: _VerdictState.ValueType  # 0
+    VERDICT_STATE_GOOD: _VerdictState.ValueType  # 1
+    VERDICT_STATE_BAD: _VerdictState.ValueType  # 2
+
+class VerdictState(_VerdictState, metaclass=_VerdictStateEnumTypeWrapper): ...
+
+VERDICT_STATE_PENDING: VerdictState.ValueType  # 0
+VERDICT_STATE_GOOD: VerdictState.ValueType  # 1
+VERDICT_STATE_BAD: VerdictState.ValueType  # 2
+Global___VerdictState: _TypeAlias = VerdictState  # noqa: Y015
+
 class _AnalysisVerdict:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -690,11 +707,21 @@ class SmokeTest(_message.Message):
     PATH_FIELD_NUMBER: _builtins.int
     REFERENCE_ADDRESS_FIELD_NUMBER: _builtins.int
     REFERENCE_PORT_FIELD_NUMBER: _builtins.int
+    SCHEME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    IS_HTTP_FIELD_NUMBER: _builtins.int
+    PREVIOUS_STATUS_FIELD_NUMBER: _builtins.int
+    ONLY_WARNS_FIELD_NUMBER: _builtins.int
     port: _builtins.int
     host: _builtins.str
     path: _builtins.str
     reference_address: _builtins.str
     reference_port: _builtins.int
+    scheme: _builtins.str
+    prefix: _builtins.str
+    is_http: _builtins.bool
+    previous_status: _builtins.int
+    only_warns: _builtins.bool
     def __init__(
         self,
         *,
@@ -703,10 +730,15 @@ class SmokeTest(_message.Message):
         path: _builtins.str | None = ...,
         reference_address: _builtins.str = ...,
         reference_port: _builtins.int = ...,
+        scheme: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        is_http: _builtins.bool = ...,
+        previous_status: _builtins.int = ...,
+        only_warns: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "path", b"path"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "path", b"path", "port", b"port", "reference_address", b"reference_address", "reference_port", b"reference_port"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "is_http", b"is_http", "only_warns", b"only_warns", "path", b"path", "port", b"port", "prefix", b"prefix", "previous_status", b"previous_status", "reference_address", b"reference_address", "reference_port", b"reference_port", "scheme", b"scheme"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__host: _TypeAlias = _typing.Literal["host"]  # noqa: Y015
     _WhichOneofArgType__host: _TypeAlias = _typing.Literal["_host", b"_host"]  # noqa: Y015
@@ -1626,10 +1658,12 @@ class OmittedSettings(_message.Message):
     UPDATE_FAILURE_ACTION_FIELD_NUMBER: _builtins.int
     ROLLBACK_ORDER_FIELD_NUMBER: _builtins.int
     IS_IMAGE_BUILT_FIELD_NUMBER: _builtins.int
+    HAS_RESTART_POLICY_FIELD_NUMBER: _builtins.int
     update_order: _builtins.bool
     update_failure_action: _builtins.bool
     rollback_order: _builtins.bool
     is_image_built: _builtins.bool
+    has_restart_policy: _builtins.bool
     def __init__(
         self,
         *,
@@ -1637,10 +1671,11 @@ class OmittedSettings(_message.Message):
         update_failure_action: _builtins.bool | None = ...,
         rollback_order: _builtins.bool | None = ...,
         is_image_built: _builtins.bool = ...,
+        has_restart_policy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "is_image_built", b"is_image_built", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "has_restart_policy", b"has_restart_policy", "is_image_built", b"is_image_built", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rollback_order: _TypeAlias = _typing.Literal["rollback_order"]  # noqa: Y015
     _WhichOneofArgType__rollback_order: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order"]  # noqa: Y015
@@ -2481,6 +2516,9 @@ class Service(_message.Message):
     MEMBER_WAIT_FIELD_NUMBER: _builtins.int
     MEMBER_OVERRIDE_FIELD_NUMBER: _builtins.int
     HAS_SAFE_DEFAULTS_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGED_FILES_FIELD_NUMBER: _builtins.int
+    IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
+    VERDICT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2527,6 +2565,16 @@ class Service(_message.Message):
     def member_wait(self) -> Global___MemberWait: ...
     @_builtins.property
     def member_override(self) -> Global___MemberOverride: ...
+    @_builtins.property
+    def acknowledged_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """paths at which unsaved files are no issue"""
+
+    @_builtins.property
+    def image_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """paths"""
+
+    @_builtins.property
+    def verdict(self) -> Global___VersionVerdict: ...
     def __init__(
         self,
         *,
@@ -2556,16 +2604,56 @@ class Service(_message.Message):
         member_wait: Global___MemberWait | None = ...,
         member_override: Global___MemberOverride | None = ...,
         has_safe_defaults: _builtins.bool = ...,
+        acknowledged_files: _abc.Iterable[_builtins.str] | None = ...,
+        image_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        verdict: Global___VersionVerdict | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__spec_version) -> _WhichOneofReturnType__spec_version | None: ...
 
 Global___Service: _TypeAlias = Service  # noqa: Y015
+
+@_typing.final
+class VersionVerdict(_message.Message):
+    """Whether a version of a service works."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SPEC_VERSION_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    DECIDED_AT_FIELD_NUMBER: _builtins.int
+    UPDATED_AT_FIELD_NUMBER: _builtins.int
+    spec_version: _builtins.int
+    state: Global___VerdictState.ValueType
+    reason: _builtins.str
+    message: _builtins.str
+    decided_at: _builtins.float
+    updated_at: _builtins.float
+    """that of the service when it was judged"""
+    def __init__(
+        self,
+        *,
+        spec_version: _builtins.int = ...,
+        state: Global___VerdictState.ValueType = ...,
+        reason: _builtins.str = ...,
+        message: _builtins.str = ...,
+        decided_at: _builtins.float = ...,
+        updated_at: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["decided_at", b"decided_at", "message", b"message", "reason", b"reason", "spec_version", b"spec_version", "state", b"state", "updated_at", b"updated_at"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VersionVerdict: _TypeAlias = VersionVerdict  # noqa: Y015
 
 @_typing.final
 class MemberWait(_message.Message):
@@ -2796,6 +2884,7 @@ class HistoryEntry(_message.Message):
     PULL_AUTH_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
+    VERDICT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     number: _builtins.int
@@ -2813,6 +2902,8 @@ class HistoryEntry(_message.Message):
 
     @_builtins.property
     def source(self) -> Global___SourceRevision: ...
+    @_builtins.property
+    def verdict(self) -> Global___VersionVerdict: ...
     def __init__(
         self,
         *,
@@ -2828,10 +2919,11 @@ class HistoryEntry(_message.Message):
         pull_auth: Global___RegistryAuth | None = ...,
         version: _builtins.int = ...,
         source: Global___SourceRevision | None = ...,
+        verdict: Global___VersionVerdict | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "source", b"source", "spec", b"spec", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "id", b"id", "message", b"message", "number", b"number", "outcome", b"outcome", "pull_auth", b"pull_auth", "restored_from", b"restored_from", "service_id", b"service_id", "source", b"source", "spec", b"spec", "user", b"user", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "id", b"id", "message", b"message", "number", b"number", "outcome", b"outcome", "pull_auth", b"pull_auth", "restored_from", b"restored_from", "service_id", b"service_id", "source", b"source", "spec", b"spec", "user", b"user", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3119,6 +3211,13 @@ class TaskStatus(_message.Message):
     CLOSED_PORTS_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     OOM_KILLS_FIELD_NUMBER: _builtins.int
+    IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
+    HIDDEN_FILES_FIELD_NUMBER: _builtins.int
+    HAS_LISTENED_FIELD_NUMBER: _builtins.int
+    IS_INITIALIZING_FIELD_NUMBER: _builtins.int
+    HALF_INITIALIZED_FIELD_NUMBER: _builtins.int
+    HTTP_STATUS_FIELD_NUMBER: _builtins.int
+    PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -3131,10 +3230,19 @@ class TaskStatus(_message.Message):
     reason: _builtins.str
     """a value of swarmpy.reasons.Reason"""
     oom_kills: _builtins.int
+    hidden_files: _builtins.str
+    has_listened: _builtins.bool
+    is_initializing: _builtins.bool
+    http_status: _builtins.int
+    previous_http_status: _builtins.int
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
     def closed_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
+    @_builtins.property
+    def image_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def half_initialized(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -3151,10 +3259,17 @@ class TaskStatus(_message.Message):
         closed_ports: _abc.Iterable[Global___TargetPort] | None = ...,
         reason: _builtins.str = ...,
         oom_kills: _builtins.int = ...,
+        image_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        hidden_files: _builtins.str = ...,
+        has_listened: _builtins.bool = ...,
+        is_initializing: _builtins.bool = ...,
+        half_initialized: _abc.Iterable[_builtins.str] | None = ...,
+        http_status: _builtins.int = ...,
+        previous_http_status: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "host_ports", b"host_ports", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -3202,6 +3317,13 @@ class Task(_message.Message):
     CRASH_TIMES_FIELD_NUMBER: _builtins.int
     OOM_TIMES_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    HIDDEN_FILES_FIELD_NUMBER: _builtins.int
+    HAS_LISTENED_FIELD_NUMBER: _builtins.int
+    IS_INITIALIZING_FIELD_NUMBER: _builtins.int
+    HALF_INITIALIZED_FIELD_NUMBER: _builtins.int
+    ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
+    HTTP_STATUS_FIELD_NUMBER: _builtins.int
+    PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -3232,6 +3354,12 @@ class Task(_message.Message):
     oom_kills: _builtins.int
     total_restarts: _builtins.int
     hostname: _builtins.str
+    hidden_files: _builtins.str
+    has_listened: _builtins.bool
+    is_initializing: _builtins.bool
+    accepts_data: _builtins.bool
+    http_status: _builtins.int
+    previous_http_status: _builtins.int
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3244,6 +3372,8 @@ class Task(_message.Message):
     def crash_times(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
     @_builtins.property
     def oom_times(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
+    def half_initialized(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -3283,10 +3413,17 @@ class Task(_message.Message):
         crash_times: _abc.Iterable[_builtins.float] | None = ...,
         oom_times: _abc.Iterable[_builtins.float] | None = ...,
         hostname: _builtins.str = ...,
+        hidden_files: _builtins.str = ...,
+        has_listened: _builtins.bool = ...,
+        is_initializing: _builtins.bool = ...,
+        half_initialized: _abc.Iterable[_builtins.str] | None = ...,
+        accepts_data: _builtins.bool = ...,
+        http_status: _builtins.int = ...,
+        previous_http_status: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -19,6 +19,7 @@ from swarmpy.docker_json.service import service_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.model.service import Service
 from swarmpy.model.states import enum_name
+from swarmpy.model.update_defaults import DATABASE_LABEL, database_base, has_new_image_for_data
 from swarmpy.spec_diff.diff import diff_specs
 from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.convert import convert
@@ -52,8 +53,14 @@ def stored(spec, *, is_safe=True):
     return Service(id="s", spec=spec, has_safe_defaults=is_safe)
 
 
+def with_image(spec, image, *env):
+    labels = {DATABASE_LABEL: database_base(env)} if database_base(env) else {}
+    return replace(spec, task=replace(spec.task, container=replace(spec.task.container, image=image)), labels=labels)
+
+
 def policy(spec, *, is_safe=True):
-    service = stored(spec, is_safe=is_safe)
+    """Return the settings of an update that brings a new image."""
+    service = replace(stored(spec, is_safe=is_safe), previous_spec=with_image(spec, "older"))
     values = service.update_policy.failure_action, service.update_policy.order, service.rollback_policy.order
     return " ".join(map(enum_name, values))
 
@@ -96,6 +103,32 @@ def test_defaults_of_a_stack_service(keys, expected):
 )
 def test_defaults_of_a_service_from_flags(flags, expected):
     assert policy(from_flags(flags)) == expected
+
+
+@pytest.mark.parametrize(
+    ("keys", "old", "new", "is_new"),
+    [
+        ("", ["db:1"], ["db:1"], False),
+        ("", ["db:1"], ["db:2"], True),
+        ("", ["db:1@sha256:1"], ["db:1@sha256:2"], True),
+        ("build: .", ["a", "PYTHON_VERSION=3.12"], ["b", "PYTHON_VERSION=3.13"], False),
+        ("build: .", ["a", "PG_VERSION=16.4", "A=1"], ["b", "PG_VERSION=16.4", "A=2"], False),
+        ("build: .", ["a", "PG_VERSION=16.4"], ["b", "PG_VERSION=17.0"], True),
+        ("build: .", ["postgres:16"], ["b", "PG_VERSION=17.0"], True),
+        ("build: .", ["a", "PG_VERSION=16.4"], ["b"], True),
+    ],
+)
+def test_only_a_new_image_on_data_pauses(keys, old, new, is_new):
+    def action(keys):
+        before, after = with_image(from_stack(keys), *old), with_image(from_stack(keys), *new)
+        assert has_new_image_for_data(before, after) is is_new
+        return enum_name(replace(stored(after), previous_spec=before).update_policy.failure_action)
+
+    assert action(f"volumes: ['data:/d'], {keys}") == ("pause" if is_new else "rollback")
+    assert action(keys) == "rollback"
+    assert (
+        action(f"volumes: ['data:/d'], deploy: {{update_config: {{failure_action: rollback}}}}, {keys}") == "rollback"
+    )
 
 
 def test_older_specs_and_swarms_have_dockers_defaults():

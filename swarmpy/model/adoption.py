@@ -1,0 +1,268 @@
+"""The adoption of a Compose project: what nodes observe of Docker, and what the swarm stores."""
+
+from typing import Final
+
+from swarmpy.model.base import Model
+from swarmpy.model.service import RegistryAuth
+
+TRANSFER_ID: Final = "compose"
+"""The transfer that the copies of Docker's data are labeled with."""
+MAX_VOLUMES: Final = 50
+MAX_REPLICA_VOLUMES: Final = 100
+"""The maximum number of volume claims of an adoption, which are stored in one transaction."""
+
+
+class SurveyQuery(Model, frozen=True):
+    """What a deploy is about to use for the first time.
+
+    Attributes:
+        projects: the names that the stack may have had under Compose.
+        paths: the directories and files of the nodes that it would write to.
+        volumes: the names that each of its volumes may have in Docker.
+    """
+
+    stack: str
+    projects: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+    volumes: dict[str, tuple[str, ...]] = {}
+
+
+class DockerObject(Model, frozen=True):
+    """A container or volume by its name, or else its id, with its Compose project if that is known."""
+
+    name: str
+    project: str = ""
+
+
+class ProjectSummary(Model, frozen=True):
+    """A Compose project on a node. `anonymous` has, by service, the paths of its anonymous volumes that have files."""
+
+    is_running: bool = False
+    anonymous: dict[str, tuple[str, ...]] = {}
+
+
+class NodeSurvey(Model, frozen=True):
+    """One node's response to a `SurveyQuery`.
+
+    Attributes:
+        writers: by path, the containers that write to it.
+        docker_volumes: by the name of a stack's volume, Docker's counterpart, if that has files.
+        volumes, copies: the queried volumes that the node has itself. `copies` has those that an adoption made.
+    """
+
+    writers: dict[str, tuple[DockerObject, ...]] = {}
+    docker_volumes: dict[str, DockerObject] = {}
+    projects: dict[str, ProjectSummary] = {}
+    volumes: frozenset[str] = frozenset()
+    copies: frozenset[str] = frozenset()
+
+
+class Survey(Model, frozen=True):
+    """The nodes' responses and errors, by node id. `claimed` has the volumes that replicas are known to have data in.
+
+    Nodes that are down, or whose release has no survey, are omitted.
+    """
+
+    nodes: dict[str, NodeSurvey] = {}
+    failed: dict[str, str] = {}
+    claimed: frozenset[str] = frozenset()
+
+    @property
+    def in_use(self) -> frozenset[str]:
+        """The volumes that the swarm has, apart from the leftovers of an adoption that no task could have used."""
+        return self.claimed.union(*(node.volumes for node in self.nodes.values()))
+
+    def runs(self, adoption: "Adoption") -> bool:
+        """Return whether an adoption's project is running. Another node may have one of the same name."""
+        projects = self.nodes.get(adoption.node_id, NodeSurvey()).projects
+        return projects.get(adoption.project, ProjectSummary()).is_running
+
+    @property
+    def present(self) -> frozenset[str]:
+        return self.in_use.union(*(node.copies for node in self.nodes.values()))
+
+
+class ProjectQuery(Model, frozen=True):
+    """A project, and the volumes, images and paths to describe even if none of its containers uses them."""
+
+    project: str
+    volumes: tuple[str, ...] = ()
+    images: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+
+
+class ComposeMount(Model, frozen=True):
+    """A container's mount of the node's path `source`. `volume` is empty for a bind mount."""
+
+    target: str
+    source: str
+    volume: str = ""
+    read_only: bool = False
+
+
+class ComposeContainer(Model, frozen=True):
+    """A container of Docker. `image` is the name that it was given, and `own_data` its databases outside any mount."""
+
+    id: str
+    name: str
+    service: str = ""
+    number: int = 1
+    is_one_off: bool = False
+    is_running: bool = False
+    started_at: float = 0.0
+    restart: str = "no"
+    max_restarts: int = 0
+    hostname: str = ""
+    image: str = ""
+    image_id: str = ""
+    env: tuple[str, ...] = ()
+    mounts: tuple[ComposeMount, ...] = ()
+    own_data: tuple[str, ...] = ()
+
+
+class DockerVolume(Model, frozen=True):
+    """A volume of Docker. It `is_plain` if it has neither a plugin nor mount options, so that `path` has its data.
+
+    `device` is the node's directory that its options bind, if any.
+    """
+
+    path: str
+    project: str = ""
+    is_anonymous: bool = False
+    is_plain: bool = True
+    device: str = ""
+
+
+class DockerImage(Model, frozen=True):
+    """An image of Docker, with the digests under which registries have served it."""
+
+    id: str
+    digests: tuple[str, ...] = ()
+
+
+class PathContents(Model, frozen=True):
+    """The files of a bind mount, by relative path, without logs and caches. A single file has the empty path.
+
+    Attributes:
+        fingerprints: the numbers by which files are compared with the client's; None if there are too many files.
+            In a directory, a file's fingerprint is its size, and a subdirectory with too many files is listed as
+            `NAME/` with -1. A single file's is its CRC-32, since a service may rewrite it with the same length.
+    """
+
+    is_file: bool = False
+    databases: tuple[str, ...] = ()
+    fingerprints: dict[str, int] | None = None
+
+
+class ComposeProject(Model, frozen=True):
+    """The response to a `ProjectQuery`.
+
+    Attributes:
+        images: by id, and by the names in the query.
+        paths: the sources of writable bind mounts, and of any inside them.
+        other_writers: by path, a container outside the project that mounts it for writing.
+    """
+
+    name: str
+    containers: tuple[ComposeContainer, ...] = ()
+    volumes: dict[str, DockerVolume] = {}
+    images: dict[str, DockerImage] = {}
+    paths: dict[str, PathContents] = {}
+    other_writers: dict[str, str] = {}
+
+
+class OldContainer(Model, frozen=True):
+    """A container as it was before the adoption. A higher `rank` means more dependencies, and an earlier stop."""
+
+    id: str
+    name: str
+    rank: int = 0
+    was_running: bool = False
+    restart: str = "no"
+    max_restarts: int = 0
+    stop_timeout_s: int = 10
+
+
+class AdoptedPath(Model, frozen=True):
+    """A bind mount's source or a volume's `device` that has become a volume, or the `subpath` of one.
+
+    `key` is its path from the stack file if it is in the project, and `node_path` where Docker had it. A path
+    without `is_copied` is inside a copied directory.
+    """
+
+    key: str
+    node_path: str
+    volume: str
+    subpath: str = ""
+    is_copied: bool = False
+
+
+class AdoptedImage(Model, frozen=True):
+    """The `image` that a service ran under Compose, where the file has `named`.
+
+    `tag_digest` is where that tag pointed during the adoption, if a registry knew. `database` is its `database_base`.
+    """
+
+    named: str
+    image: str
+    tag_digest: str = ""
+    database: str = ""
+
+
+class AdoptedReplica(Model, frozen=True):
+    """A replica that writes to copied volumes. `service` is its name in the swarm."""
+
+    service: str
+    slot: int
+    volumes: tuple[str, ...]
+    hostname: str = ""
+    image: str = ""
+
+
+class Adoption(Model, frozen=True):
+    """The stored record of a stack's adoption, which outlives the stack. The API writes it for the adopting client.
+
+    Attributes:
+        id: the stack's name.
+        images: by the service's name in the file.
+        copied_at: when the node had copied all data, by its own clock. Until then it is 0, and no task may use the
+            copies. From then on they may have the newest data, and are never overwritten.
+    """
+
+    id: str
+    project: str
+    node_id: str
+    version: int = 0
+    containers: tuple[OldContainer, ...] = ()
+    volumes: tuple[str, ...] = ()
+    paths: tuple[AdoptedPath, ...] = ()
+    images: dict[str, AdoptedImage] = {}
+    replicas: tuple[AdoptedReplica, ...] = ()
+    copied_at: float = 0.0
+
+
+class DataCopy(Model, frozen=True):
+    """A volume to create from the path `source` of the node or, with `container_id`, of that container."""
+
+    volume: str
+    source: str
+    labels: dict[str, str] = {}
+    container_id: str = ""
+
+
+class Takeover(Model, frozen=True):
+    adoption: Adoption
+    copies: tuple[DataCopy, ...] = ()
+
+
+class TakeoverProgress(Model, frozen=True):
+    """The step that a node has started. Only the last message has `copied_at`."""
+
+    step: str = ""
+    copied_at: float = 0.0
+
+
+class ImagePull(Model, frozen=True):
+    reference: str
+    stack: str
+    auth: RegistryAuth | None = None

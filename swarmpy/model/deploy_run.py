@@ -1,0 +1,153 @@
+"""A stack deploy that the leader carries out: the services that the client stages, and the record of each step."""
+
+import enum
+from typing import Final
+
+from swarmpy.model.base import Model
+from swarmpy.model.restore_point import BackupRequest, DataRestore, RestorePoint
+from swarmpy.model.service import RegistryAuth, SourceRevision
+from swarmpy.model.spec import ServiceSpec
+
+MAX_STAGED_SERVICES: Final = 500
+MAX_STAGED_BYTES: Final = 16 * 1024 * 1024
+"""The limit on the specs of one deploy, in total."""
+MAX_SERVICES_PER_CALL: Final = 100
+
+
+class DeployPhase(enum.IntEnum):
+    """The phases only move forward. No service changes during STAGING, and the leader changes nothing once DONE."""
+
+    STAGING = 0
+    APPLYING = 1
+    UNDOING = 2
+    RESTORING = 3  # the only phase of a rollback with data
+    DONE = 4
+
+
+class DeployEventKind(enum.IntEnum):
+    """What a deploy has done to a service or, for PRUNED, to a network, secret or config."""
+
+    KEPT = 0
+    CREATED = 1
+    UPDATED = 2
+    RETRIED = 3  # its spec is unchanged, but what an earlier deploy left unfinished was resumed
+    RELEASED = 4  # it gave a port or a route to `successor`
+    REMOVED = 5
+    PRUNED = 6
+    SKIPPED = 7  # the deploy ended before it changed the service
+    ROLLED_BACK = 8
+    DISCARDED = 9  # the undo of CREATED
+    RECREATED = 10  # the undo of REMOVED
+    STAYED = 11  # the undo left it as it was
+    REAPPLIED = 12  # it got its new spec again, because the restored one failed too
+    WARNING = 13
+    REFUSED = 14
+    BACKED_UP = 15  # `name` is that of a volume
+    PROTECTED = 16  # it got its backup settings ahead of the rest of its spec
+
+
+_REMARKS: Final = frozenset(
+    DeployEventKind[name] for name in ("PRUNED", "WARNING", "REFUSED", "BACKED_UP", "PROTECTED")
+)
+
+
+class DeployEvent(Model, frozen=True):
+    """One step of a deploy. `note` gives its reason. `successor` is the service for which it had to make way."""
+
+    kind: DeployEventKind
+    name: str
+    service_id: str = ""
+    note: str = ""
+    successor: str = ""
+
+
+class StackObject(Model, frozen=True):
+    """A network, secret or config. `noun` is one of those three words."""
+
+    noun: str
+    name: str
+
+
+class DeployRun(Model, frozen=True):
+    """The state of a deploy that the leader carries out.
+
+    Attributes:
+        token_id, address: the credential with whose rights it writes, and its client's address; empty for a node's
+            admin. No call returns them.
+        digest: identifies its specs, so that `stack rollback` undoes a repeated deploy as one.
+        pruned, unused: the services and the other objects that it removes once it has succeeded.
+        events: all that it has done, in order. Its progress is read from them.
+        failed: the services whose failure has stopped it.
+        waits_for: a phrase that starts with `waits`; empty while it is making changes.
+        awaited: the services whose updates wait for the user, if the deploy waits for nothing else.
+        blocks_detach: a detached command waits for this too: a backup, a before-update command, or a stop.
+        is_backed_up: it has made its backups, if any, and `restore_point` is final.
+        restore: set if it is a rollback with data.
+        complete_dumps: the ids of the dumps that have all writes from before their database got its new image.
+    """
+
+    phase: DeployPhase = DeployPhase.STAGING
+    token_id: str = ""
+    address: str = ""
+    staged_bytes: int = 0
+    digest: str = ""
+    pruned: tuple[str, ...] = ()
+    unused: tuple[StackObject, ...] = ()
+    events: tuple[DeployEvent, ...] = ()
+    failed: tuple[str, ...] = ()
+    waits_for: str = ""
+    awaited: tuple[str, ...] = ()
+    blocks_detach: bool = False
+    skips_backup: bool = False
+    backup_requests: tuple[BackupRequest, ...] = ()
+    is_backed_up: bool = False
+    restore_point: RestorePoint | None = None
+    restore: DataRestore | None = None
+    complete_dumps: tuple[str, ...] = ()
+
+    def latest_events(self) -> dict[str, DeployEvent]:
+        """Return the last step of each service, in the order of their first steps."""
+        return {event.name: event for event in self.events if event.kind not in _REMARKS}
+
+
+class DesiredService(Model, frozen=True):
+    """A service as a deploy should leave it.
+
+    Attributes:
+        after: the full names of the services that it depends on.
+        after_healthy: those of them that must be ready or, if they are jobs, complete, before it is changed.
+        auth: the credentials for its image's registry.
+        source: the Git commit to record with its new version.
+    """
+
+    spec: ServiceSpec
+    after: tuple[str, ...] = ()
+    after_healthy: tuple[str, ...] = ()
+    auth: RegistryAuth | None = None
+    source: SourceRevision | None = None
+
+
+class StagedService(Model, frozen=True):
+    """What a running deploy needs for one service. No call returns it, and it is deleted when the deploy is done.
+
+    Attributes:
+        desired: None for a service that the deploy prunes.
+        before: what an undo restores. It is stored with the deploy's first change of the service.
+        before_auth: the registry credentials of a service that the deploy has removed.
+        digest, replicas: identify the spec that the deploy stored, so that later changes are noticed.
+    """
+
+    id: str
+    deploy_id: str
+    stack: str
+    name: str
+    desired: DesiredService | None = None
+    before: ServiceSpec | None = None
+    before_auth: RegistryAuth | None = None
+    digest: bytes = b""
+    replicas: int = 0
+    version: int = 0
+
+
+def staged_id(deploy_id: str, name: str) -> str:
+    return f"{deploy_id}.{name}"

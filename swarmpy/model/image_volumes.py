@@ -1,0 +1,173 @@
+"""Image volumes: the `VOLUME` paths of a service's image, and its anonymous volumes, where they hold data. Pure.
+
+Docker Swarm gives each task new anonymous volumes, so `image: postgres` starts empty after every restart. With the safe
+defaults, each replica of a stack's service gets a named volume there instead:
+
+    the node      has the image, and reports its task's `unnamed_data_paths`; the task waits
+    the leader    adds them to `Service.image_volumes`, and their mounts to the task's version
+    the node      gets the version again, and starts the task
+
+From then on they are ordinary local volumes, with claims, moves and backups. The user's spec never has these mounts,
+and they do not count when templates are compared.
+"""
+
+import posixpath
+import re
+from collections.abc import Collection, Iterable
+from hashlib import sha256
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.model.mounts import is_single_replica, normalize_path
+from swarmpy.model.payloads import archives
+from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec, TaskSpec
+from swarmpy.model.states import MountType, Runtime, UpdateOrder, VolumeAffinity
+from swarmpy.model.swarm_image import is_swarm_image
+
+MAX_IMAGE_VOLUMES: Final = 64
+SCRATCH_DIRECTORIES: Final = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/var/log")
+
+_OPTION: Final = "image-volume"
+"""The mount option that marks an image volume. Validation refuses it in a user's spec."""
+_MERGE: Final = "merge"
+_SLOT_SUFFIX: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
+_MAX_WORD_LENGTH: Final = 32
+_HASH_LENGTH: Final = 8
+
+
+def can_keep_volumes(spec: ServiceSpec) -> bool:
+    """Return whether a service with the safe defaults gets image volumes.
+
+    A task that overlaps with its predecessor would be a second writer, and could not get a new image's files. So a user
+    who asks for that has chosen disposable tasks, unless the service looks like a database: one ready-made replica.
+    """
+    overlaps = spec.update.order is UpdateOrder.START_FIRST or spec.release.has_canary
+    return (
+        STACK_LABEL in spec.labels
+        and spec.task.runtime is Runtime.CONTAINER
+        and not spec.mode.kind.is_job
+        and spec.task.placement.volume_affinity is not VolumeAffinity.NONE
+        and (not overlaps or _is_ready_made_replica(spec))
+    )
+
+
+def unnamed_data_paths(task: TaskSpec, image_volumes: Iterable[str], empty: Collection[str] = ()) -> list[str]:
+    """Return the paths at which a task would write data to an anonymous volume.
+
+    Args:
+        empty: the `uncovering_paths` at which the image has no files, so that there is nothing to uncover.
+    """
+    mounts = {normalize_path(mount.target): mount for mount in task.container.mounts}
+    declared = set(map(normalize_path, image_volumes))
+    paths = {path for path, mount in mounts.items() if _is_anonymous(mount)}
+    paths -= uncovering_paths(task).difference(empty, declared)
+    paths |= declared.difference(mounts, archives(task.container))
+    return sorted(path for path in paths if not is_scratch(path) and "{{" not in path)
+
+
+def uncovering_paths(task: TaskSpec) -> set[str]:
+    """Return the anonymous volumes below a project's mounted files, such as `/app/node_modules` below `.:/app`."""
+    container = task.container
+    binds = (normalize_path(mount.target) for mount in container.mounts if mount.type is MountType.BIND)
+    covers = tuple(f"{cover}/" for cover in (*archives(container), *binds))
+    paths = (normalize_path(mount.target) for mount in container.mounts if _is_anonymous(mount))
+    return {path for path in paths if path.startswith(covers)}
+
+
+def is_scratch(path: str) -> bool:
+    return f"{path}/".startswith(tuple(f"{directory}/" for directory in SCRATCH_DIRECTORIES))
+
+
+def with_image_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
+    """Return the spec with an image volume at each of `paths` that has no mount, or an anonymous volume."""
+    task = add_image_volumes(spec.task, spec, paths)
+    return spec if task is spec.task else replace(spec, task=task)
+
+
+def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str]) -> TaskSpec:
+    """Return a template with its service's image volumes, which follow any anonymous volumes that they replace."""
+    if not paths or owner.task.placement.volume_affinity is VolumeAffinity.NONE:
+        return task
+    stack = owner.labels.get(STACK_LABEL, "")
+    mounts = {normalize_path(mount.target): mount for mount in task.container.mounts}
+    option = {_OPTION: "true" if _is_ready_made_replica(owner) else _MERGE}
+    added = []
+    for path in sorted(set(paths).difference(archives(task.container))):
+        mount = mounts.get(path, Mount(type=MountType.VOLUME, target=path))
+        if _is_anonymous(mount):
+            source, labels = volume_name(stack, owner.name, path), mount.labels | {STACK_LABEL: stack}
+            added.append(replace(mount, source=source, labels=labels, options=mount.options | option))
+    return _with_mounts(task, (*task.container.mounts, *added)) if added else task
+
+
+def without_image_volumes(task: TaskSpec) -> TaskSpec:
+    """Return a template as the user has declared it."""
+    declared = tuple(mount for mount in task.container.mounts if not is_image_volume(mount))
+    return task if len(declared) == len(task.container.mounts) else _with_mounts(task, declared)
+
+
+def is_image_volume(mount: Mount) -> bool:
+    return _OPTION in mount.options
+
+
+def merges_new_files(mount: Mount) -> bool:
+    """Return whether an image volume gets a new image's files even if its replica has written other files there.
+
+    The code of a build or of a replicated service must be current, although it leaves logs and caches beside itself.
+    """
+    return mount.options.get(_OPTION) == _MERGE
+
+
+def replica_source(mount: Mount, slot: int) -> str:
+    """Return a mount's source for one replica. Each has its own image volumes, and the first has the plain name."""
+    return f"{mount.source}-{slot}" if slot > 1 and is_image_volume(mount) else mount.source
+
+
+def for_worker(task: TaskSpec, *, has_slots: bool) -> TaskSpec:
+    """Return a template in which `replica_source` is a placeholder, which the workers of every release expand."""
+    suffix = _SLOT_SUFFIX if has_slots else ""
+    mounts = {
+        normalize_path(mount.target): replace(mount, source=mount.source + suffix) if is_image_volume(mount) else mount
+        for mount in task.container.mounts
+    }
+    return _with_mounts(task, tuple(mounts.values()))
+
+
+def for_one_replica(task: TaskSpec, slot: int) -> TaskSpec:
+    """Return a template that mounts one replica's image volumes as ordinary named volumes."""
+
+    def named(mount: Mount) -> Mount:
+        options = {key: value for key, value in mount.options.items() if key != _OPTION}
+        return replace(mount, source=replica_source(mount, slot), options=options)
+
+    mounts = {normalize_path(mount.target): named(mount) for mount in task.container.mounts}
+    return _with_mounts(task, tuple(mounts.values()))
+
+
+def volume_name(stack: str, service: str, path: str) -> str:
+    """Return a name such as `shop_db-data-5e0c41a7`. The hash tells `/a/data` from `/b/data`."""
+    word = re.sub(r"[^A-Za-z0-9]", "", posixpath.basename(path))[:_MAX_WORD_LENGTH]
+    owner = f"{stack}\0{service}\0{path}"
+    return f"{service}-{word}-{sha256(owner.encode()).hexdigest()[:_HASH_LENGTH]}"
+
+
+def own_volumes(spec: ServiceSpec) -> dict[str, Mount]:
+    """Return the mounts that have their `volume_name`, by path. Only release 0.5.0 put those into a stored spec."""
+    stack = spec.labels.get(STACK_LABEL, "")
+    mounts = (
+        (normalize_path(mount.target), mount) for mount in spec.task.container.mounts if STACK_LABEL in mount.labels
+    )
+    return {path: mount for path, mount in mounts if mount.source == volume_name(stack, spec.name, path)}
+
+
+def _is_ready_made_replica(spec: ServiceSpec) -> bool:
+    return is_single_replica(spec) and not is_swarm_image(spec.task.container.image)
+
+
+def _is_anonymous(mount: Mount) -> bool:
+    return mount.type is MountType.VOLUME and not mount.source and not mount.read_only
+
+
+def _with_mounts(task: TaskSpec, mounts: tuple[Mount, ...]) -> TaskSpec:
+    return replace(task, container=replace(task.container, mounts=mounts))

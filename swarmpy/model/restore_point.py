@@ -1,0 +1,70 @@
+"""The backups that a deploy makes before it changes a ready-made image, and the rollback that returns to them."""
+
+from swarmpy.model.backup import RestoredBackup
+from swarmpy.model.base import Model
+from swarmpy.model.volume_transfer import TransferStep
+
+
+class SavedService(Model, frozen=True):
+    """The version that a service had when the backups were made. `after` names the services that it depends on."""
+
+    name: str
+    spec_version: int = 0
+    image: str = ""
+    after: tuple[str, ...] = ()
+
+
+class RestorePoint(Model, frozen=True):
+    """The state of a stack before an update. Every retry of the update inherits it.
+
+    Attributes:
+        deploy_number: the number of the first attempt.
+        updated: the services that get a new ready-made image.
+        backups: each backup's `service_id` names the service that had the volume.
+        omitted: the volumes and directories that those services may use, but that have no backup here.
+    """
+
+    deploy_number: int = 0
+    updated: tuple[str, ...] = ()
+    services: tuple[SavedService, ...] = ()
+    backups: tuple[RestoredBackup, ...] = ()
+    omitted: tuple[str, ...] = ()
+
+
+class BackupRequest(Model, frozen=True):
+    """A backup that a deploy waits for. It has ended once the volume's status has served request `number`.
+
+    Attributes:
+        has_writers: at the time of the request, other services could write to the volume's service.
+    """
+
+    volume: str
+    number: int = 0
+    has_writers: bool = False
+
+
+class DataRestore(Model, frozen=True):
+    """The progress of a rollback with data. `manager/deploys/restoring.py` explains the steps.
+
+    Attributes:
+        transfers: the ids of its restores, one for each node.
+        held: the ids of the services whose tasks must not run while the data is swapped.
+    """
+
+    transfers: tuple[str, ...] = ()
+    held: tuple[str, ...] = ()
+    step: TransferStep = TransferStep.COPYING
+
+
+class StackRestorePlan(Model, frozen=True):
+    """What a rollback with data would do.
+
+    Attributes:
+        images: the services that get an earlier version, with its image.
+        stopped: all services that are stopped meanwhile.
+    """
+
+    point: RestorePoint
+    images: dict[str, str] = {}
+    stopped: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()

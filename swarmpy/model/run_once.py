@@ -1,0 +1,72 @@
+"""What an exit with code 0 means for a stack's service that has no restart policy. Pure.
+
+Such a service may be a migration, so the safe defaults deploy it with the condition `on-failure`. It may as well be a
+database, and the file does not say. What its node has seen of the task decides:
+
+    it was signalled, or had listened on a port     restarted
+    it had stayed up for longer than a deploy waits  not restarted, and reported as an issue
+    neither                                          not restarted
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from swarmpy.model.deploys import first_monitor_s
+from swarmpy.model.service import Service
+from swarmpy.model.spec import RestartPolicy, ServiceSpec
+from swarmpy.model.states import RestartCondition, Runtime, TaskState
+from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
+
+RESTART_ADVICE: Final = "give it `restart: always` if it must keep running, or `restart: on-failure` if it runs once"
+_DEFAULT_POLICY: Final = RestartPolicy(condition=RestartCondition.ON_FAILURE)
+
+
+def looks_like_default(spec: ServiceSpec) -> bool:
+    """Return whether a spec's restart policy is the one that a deploy gives to a service that may run once.
+
+    A user's own policy of that shape is marked, rather than the default, so that the services of 0.5.0 count too.
+    """
+    task = spec.task
+    is_plain = task.runtime is Runtime.CONTAINER and task.container.healthcheck is None
+    return task.restart == _DEFAULT_POLICY and is_plain and not (spec.endpoint.ports or spec.mode.kind.is_job)
+
+
+def may_run_once(service: Service) -> bool:
+    """Return whether it is left to the swarm to tell if a service runs once."""
+    omitted = service.spec.omitted
+    is_left = omitted is not None and not omitted.has_restart_policy
+    return is_left and service.has_safe_defaults and bool(service.stack) and looks_like_default(service.spec)
+
+
+def is_interrupted_server(service: Service, task: Task) -> bool:
+    """Return whether a task that exited with code 0 is restarted, although its condition is `on-failure`."""
+    is_unfinished = task.has_listened or task.status_reason == Reason.SIGNALLED
+    return task.state is TaskState.COMPLETE and is_unfinished and may_run_once(service)
+
+
+def find_stopped_task(service: Service, tasks: Collection[Task]) -> Task | None:
+    """Return a task that stayed up and then exited with code 0, and that nothing replaces although it may be needed."""
+    if not may_run_once(service) or any(task.is_wanted for task in tasks):
+        return None
+    latest = max(tasks, key=lambda task: task.created_at, default=None)
+    if latest is None or latest.state is not TaskState.COMPLETE or latest.desired_state is not TaskState.SHUTDOWN:
+        return None
+    has_stayed_up = latest.ready_since and latest.status_at - latest.ready_since >= first_monitor_s(service.spec)
+    return latest if latest.is_settled and has_stayed_up else None
+
+
+def restart_policy(service: Service, task: Task) -> RestartPolicy:
+    """Return the policy that applies to a task which has exited."""
+    return RestartPolicy() if is_interrupted_server(service, task) else service.spec.restart
+
+
+def has_finished_a_batch(service: Service, task: Task) -> bool:
+    """Return whether a worker has outlasted the monitor period and exited with code 0, and will be restarted."""
+    spec = service.spec
+    if task.state is not TaskState.COMPLETE or task.desired_reason or not task.ready_since:
+        return False
+    is_worker = spec.restart.condition is RestartCondition.ANY and not (spec.routes or spec.endpoint.ports)
+    return is_worker and not spec.restart.max_attempts and task.status_at - task.ready_since > spec.update.monitor_s

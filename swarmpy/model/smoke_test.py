@@ -1,0 +1,57 @@
+"""The comparison of a new version's response to its smoke test with that of the previous version. Pure.
+
+A status is an HTTP status, `NO_RESPONSE`, or 0 if it is unknown or the response was not HTTP.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+NO_RESPONSE: Final = -1
+"""The status of a request that timed out, or whose connection was refused or closed."""
+
+SLOW_START_STATUSES: Final = (NO_RESPONSE, 503)
+"""A task that is still loading has these too. They keep it from becoming ready, but are no certain failure."""
+
+_WORKING: Final = frozenset((*range(100, 400), 401, 403, 429))
+_NOT_IMPLEMENTED: Final = 501
+"""The status of a server that does not take GET, such as the receiver of a webhook. It counts as a 4xx."""
+
+
+class SmokeTestResult(enum.Enum):
+    PASS = enum.auto()
+    WARN = enum.auto()
+    FAIL = enum.auto()
+
+
+def compare_statuses(previous: int, status: int, *, has_check: bool) -> SmokeTestResult:
+    """Return whether a new version's status is worse than the previous one, which is 0 for a first version.
+
+    Args:
+        has_check: whether the task passes a health or readiness check.
+    """
+    if not status or status in _WORKING:
+        return SmokeTestResult.PASS
+    if _is_server_error(status):  # if both fail, the cause may be a dependency, and a rollback would not help
+        return SmokeTestResult.WARN if _is_server_error(previous) else SmokeTestResult.FAIL
+    had_responded = previous > 0 and not _is_server_error(previous)
+    if status == NO_RESPONSE:
+        return SmokeTestResult.FAIL if had_responded else SmokeTestResult.PASS
+    # Many APIs have a 404 at their root. A 400 is how frameworks reject a host name.
+    if previous in _WORKING or (had_responded and status == 400 != previous):
+        return SmokeTestResult.WARN if has_check else SmokeTestResult.FAIL
+    return SmokeTestResult.WARN if status == 400 != previous else SmokeTestResult.PASS
+
+
+def describe_previous(previous: int, status: int) -> str:
+    """Return the clause that follows a bad status in a message; empty if there is nothing to compare with."""
+    if previous <= 0:
+        return ""
+    return (
+        ", as in the previous version" if previous == status else f", but the previous version responds with {previous}"
+    )
+
+
+def _is_server_error(status: int) -> bool:
+    return status >= 500 and status != _NOT_IMPLEMENTED

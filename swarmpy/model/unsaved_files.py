@@ -1,0 +1,80 @@
+"""Files that a service task has written outside any lasting volume, and that look like data."""
+
+import posixpath
+from collections.abc import Collection, Iterable
+from typing import Annotated, Final
+
+import msgspec
+
+from swarmpy.model.base import Model
+
+MAX_PATHS: Final = 8
+MAX_PATH_LENGTH: Final = 200
+MAX_REPORTED: Final = 200
+"""The maximum number of tasks whose unsaved files a node reports."""
+MAX_ACKNOWLEDGED: Final = 100
+"""The maximum number of acknowledged paths of a service."""
+
+_Text = Annotated[str, msgspec.Meta(max_length=255, pattern=r"^[^\x00-\x1f\x7f-\x9f]*\Z")]
+_Path = Annotated[str, msgspec.Meta(max_length=MAX_PATH_LENGTH, pattern=r"^/[^\x00-\x1f\x7f-\x9f]*\Z")]
+_Paths = Annotated[tuple[_Path, ...], msgspec.Meta(max_length=MAX_PATHS)]
+
+
+class UnsavedFiles(Model, frozen=True):
+    """The unsaved files of one task. Paths are those in the container; one that ends with `/` is a directory.
+
+    Attributes:
+        service: its name, which outlasts a removal and a new deploy.
+        databases: the database files, wherever they are.
+        changed: the other files that were written below sent ones.
+        volume: where the node keeps the files; empty while the task is running.
+    """
+
+    service: _Text
+    task_id: _Text
+    databases: _Paths = ()
+    changed: _Paths = ()
+    volume: _Text = ""
+
+    @property
+    def paths(self) -> tuple[str, ...]:
+        return (*self.databases, *self.changed)
+
+    @property
+    def directory(self) -> str:
+        """The innermost directory that has all the files. It is the root of `volume`."""
+        return posixpath.commonpath([posixpath.dirname(path) for path in self.paths])
+
+    def unacknowledged(self, acknowledged: Collection[str]) -> list[str]:
+        """Return the paths that still need attention. A directory covers what is below it, except for databases."""
+        databases = (path for path in self.databases if path not in acknowledged)
+        return [*databases, *(path for path in self.changed if not _is_covered(path, acknowledged))]
+
+
+def with_path(paths: Collection[str], path: str) -> Collection[str]:
+    """Add a path to a summary of at most `MAX_PATHS` printable ones, in which directories stand for their contents."""
+    if _is_covered(path, paths):
+        return paths
+    while len(path) > MAX_PATH_LENGTH or not path.isprintable() or "`" in path:
+        path = _parent(path)
+    merged = _outermost({*paths, path})
+    while len(merged) > MAX_PATHS:
+        depth = max(map(_depth, merged))
+        merged = _outermost({_parent(one) if _depth(one) == depth else one for one in merged})
+    return merged
+
+
+def _is_covered(path: str, others: Iterable[str]) -> bool:
+    return any(path == one or (one.endswith("/") and path.startswith(one)) for one in others)
+
+
+def _outermost(paths: set[str]) -> list[str]:
+    return sorted(path for path in paths if not _is_covered(path, paths - {path}))
+
+
+def _parent(path: str) -> str:
+    return path.rstrip("/").rpartition("/")[0] + "/"
+
+
+def _depth(path: str) -> int:
+    return path.rstrip("/").count("/")
