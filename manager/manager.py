@@ -40,6 +40,7 @@ from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
 from swarmpy.manager.analysis.loop import ReleaseAnalyzer
 from swarmpy.manager.api.audit import AuditWriter
+from swarmpy.manager.api.deploy_writes import DeployWriter
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import FORWARDED_KEY, LeaderForwarder
 from swarmpy.manager.api.logs import read_last_lines
@@ -77,6 +78,7 @@ from swarmpy.manager.leadership.stall_detector import RaftStallDetector
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.directory import RaftPeerAddressSync
 from swarmpy.manager.membership.level_guard import FeatureLevelGuard
+from swarmpy.manager.membership.links import LinkMonitor, LinkProber
 from swarmpy.manager.membership.loop import MembershipReconciler
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY, RaftMemberRecord, load_or_join
 from swarmpy.manager.mesh.admission_loop import MeshAdmitter
@@ -209,6 +211,14 @@ class Manager:
     @cached_property
     def _pinger(self) -> NodePinger:
         return NodePinger(partial(measure_through_tunnel, self._settings.state_dir))
+
+    @cached_property
+    def _link_prober(self) -> LinkProber:
+        return LinkProber(self._store, self._address, self._channels.get)
+
+    @cached_property
+    def _link_monitor(self) -> LinkMonitor:
+        return LinkMonitor(self._store, self._raft, self._clock, self._link_prober.reached_from)
 
     def _release_log_reserve(self, _tx: Transaction, _caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
         if may_free_space(changes):
@@ -381,7 +391,9 @@ class Manager:
                 AuxiliaryLoop.REBALANCER: lambda: Rebalancer(store, clock, scheduler.plan_moves),
                 AuxiliaryLoop.SCHEDULES: lambda: CronScheduler(store, clock),
                 AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
-                AuxiliaryLoop.DEPLOYS: lambda: DeployTracker(store, clock),
+                AuxiliaryLoop.DEPLOYS: lambda: DeployTracker(
+                    store, clock, DeployWriter(self._api_store, clock, random_bytes)
+                ),
                 AuxiliaryLoop.ENFORCER: lambda: ConstraintEnforcer(store, dispatcher.reconnects.throttle),
                 AuxiliaryLoop.REAPER: lambda: TaskReaper(store),
                 AuxiliaryLoop.PAYLOAD_REAPER: lambda: SecretAndConfigDataReaper(store, clock),
@@ -395,6 +407,7 @@ class Manager:
                     store, self._raft, clock, self._settings.state_dir, self._connect_to_releases
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
+                AuxiliaryLoop.MANAGER_LINKS: lambda: self._link_monitor,
                 AuxiliaryLoop.MESH: lambda: MeshAdmitter(store),
                 AuxiliaryLoop.MESH_CONVERSION: lambda: MeshConverter(
                     store, self._raft, clock, partial(self._pinger.find_failures, on_mesh=True)
@@ -452,6 +465,7 @@ class Manager:
             leader_tracker=self._leader_tracker,
             forwarder=self._forwarder,
             member_admission=self._member_admission,
+            link_prober=self._link_prober,
             status_reporter=self._status_reporter,
             authority=self._authority,
             audit=self._audit,

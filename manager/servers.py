@@ -13,6 +13,7 @@ import grpc.aio
 
 from swarmpy.api.v1 import (
     access_pb2_grpc,
+    adoptions_pb2_grpc,
     alerts_pb2_grpc,
     attachments_pb2_grpc,
     audit_pb2_grpc,
@@ -51,6 +52,7 @@ from swarmpy.manager.alerts.delivery import AlertDelivery
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.analysis.loop import ReleaseAnalyzer
+from swarmpy.manager.api.adoptions import AdoptionsServicer, survey_through_tunnel
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.api.audit import AuditServicer, AuditWriter
 from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
@@ -95,6 +97,7 @@ from swarmpy.manager.images.directory import ImageDirectoryServicer
 from swarmpy.manager.leadership.consensus import LeaderTracker
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.group import demoted_members, removal_blocker
+from swarmpy.manager.membership.links import LinkProber
 from swarmpy.manager.membership.servicer import MembershipServicer
 from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.ping.pinger import NodePinger
@@ -138,6 +141,7 @@ class GrpcServers:
     leader_tracker: LeaderTracker
     forwarder: LeaderForwarder
     member_admission: RaftMembershipApi
+    link_prober: LinkProber
     status_reporter: RaftStatusReporter
     authority: CertificateAuthority
     audit: AuditTrail
@@ -222,6 +226,7 @@ class GrpcServers:
         node_pb2_grpc.add_CAServicer_to_server(renewals, server)
         membership = MembershipServicer(self.member_admission, self._caller, lambda r: admit_node(self.authority, r))
         membership_pb2_grpc.add_MembershipServicer_to_server(membership, server)
+        membership_pb2_grpc.add_ManagerLinksServicer_to_server(self.link_prober, server)
         attachments = AttachmentsServicer(ContainerAttachments(self.store, self.clock), self._caller)
         attachments_pb2_grpc.add_AttachmentsServicer_to_server(attachments, server)
         payloads = PayloadsServicer(SecretAndConfigDataProvider(self.store), self._caller)
@@ -256,6 +261,7 @@ class GrpcServers:
             self.require_scheduler,
             DnsQueryRelay(self.dispatcher, self.store, self.random_bytes).query,
             self.alerts.list_issues,
+            self.stats.reports,
         )
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         logs = LogsServicer(self.api_store, self.broker, self.broker.requests, self.clock, self.random_bytes)
@@ -278,6 +284,9 @@ class GrpcServers:
         deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(*common), server)
         transfers = TransfersServicer(*common, destinations, self.dispatcher.claims.reported_copy)
         transfers_pb2_grpc.add_TransfersServicer_to_server(transfers, server)
+        survey = partial(survey_through_tunnel, self.settings.state_dir)
+        adoptions = AdoptionsServicer(self.api_store, self.store.view, survey, self.dispatcher.claims.reported_copy)
+        adoptions_pb2_grpc.add_AdoptionsServicer_to_server(adoptions, server)
         backups_pb2_grpc.add_BackupsServicer_to_server(BackupsServicer(*common, self.backup_calls), server)
         restores = RestoresServicer(*common, self.backup_calls, destinations)
         restores_pb2_grpc.add_RestoresServicer_to_server(restores, server)

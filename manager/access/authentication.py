@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.access.caller import Principal
+from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Grant, Token, TokenKind
+from swarmpy.model.deploys import StackDeploy
 from swarmpy.rpc.policy import PACKAGE, Users, require_policy
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, TOKEN_SCHEME, parse_user_token
 
@@ -33,6 +34,21 @@ def authenticate(view: StoreView, credential: str, now_s: float, *, source: str 
     user = view.get(USERS, token.user_id)
     name = user.name if user else f"{'sso' if token.kind is TokenKind.SESSION else 'token'}:{token.name}"
     return Principal(name, _checked_grants(view, token), token.id, token.user_id, source, method)
+
+
+def deploy_author(view: StoreView, deploy: StackDeploy, method: str) -> Principal:
+    """Return the caller for whom the leader carries out a deploy, with its present grants. Expiry does not end that.
+
+    Raises:
+        SwarmError: UNAUTHENTICATED if its credential was revoked.
+    """
+    assert deploy.run is not None
+    if not deploy.run.token_id:
+        return Principal(deploy.user, LOCAL_ADMIN.grants, method=method, in_deploy=deploy.id)
+    if (token := view.get(TOKENS, deploy.run.token_id)) is None:
+        raise _unauthenticated(f"the credential of {deploy.user}, who started the deploy, was revoked")
+    grants = _checked_grants(view, token)
+    return Principal(deploy.user, grants, token.id, token.user_id, deploy.run.address, method, deploy.id)
 
 
 def check_policy(caller: Principal) -> None:

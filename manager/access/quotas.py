@@ -13,6 +13,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import NO_QUOTA
 from swarmpy.model.quota import check_quota, counted, quota_on
 from swarmpy.model.service import Service
+from swarmpy.reasons import Reason
 from swarmpy.rpc.policy import policy_of
 
 
@@ -35,7 +36,8 @@ def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange
             name = violations[0].service
             reasons = "; ".join(one.problem.message for one in violations if one.service == name)
             verb = "update" if name in before else "create"
-            raise SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not {verb} service {name}: {reasons}")
+            message = f"{caller.user} may not {verb} service {name}: {reasons}"
+            raise SwarmError(Code.PERMISSION_DENIED, message, reason=Reason.QUOTA_EXCEEDED)
 
 
 def _restores_previous_tasks(change: RowChange[Service]) -> bool:

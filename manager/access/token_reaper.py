@@ -6,7 +6,7 @@ from typing import Final
 
 from swarmpy.clock import Clock, ClockJumpDetector
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import TOKEN_USES, TOKENS
+from swarmpy.manager.store.tables import STACK_DEPLOYS, TOKEN_USES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.access import Token, TokenKind
 
@@ -34,7 +34,8 @@ class TokenReaper:
                 steady_since_s = self._clock.monotonic()
             now_s, is_trusted = self._clock.now(), self._clock.monotonic() - steady_since_s >= TRUST_CLOCK_AFTER_S
             tokens = (one for one in self._store.view().all(TOKENS) if is_trusted or one.kind is TokenKind.SESSION)
-            obsolete = [token.id for token in tokens if is_obsolete(token, now_s)]
+            deploying = {one.run.token_id for one in self._store.view().all(STACK_DEPLOYS) if one.run and one.is_active}
+            obsolete = [token.id for token in tokens if is_obsolete(token, now_s) and token.id not in deploying]
             await self._store.update_each(obsolete, _delete)
             view = self._store.view()
             unowned = [use.id for use in view.all(TOKEN_USES) if view.get(TOKENS, use.id) is None]

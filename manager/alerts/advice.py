@@ -8,8 +8,11 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.alerts.replicas import StuckSlot
 from swarmpy.manager.policy import remedies
+from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
+from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix
+from swarmpy.model.history import HistoryEntry
 from swarmpy.model.hook import hook_job_name
 from swarmpy.model.host_programs import MIN_VERSIONS
 from swarmpy.model.issues import Remedy
@@ -20,6 +23,7 @@ from swarmpy.model.reboot import NodeReboot, RebootStep
 from swarmpy.model.release_progress import failed_hook
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route_status import CertificateStatus
+from swarmpy.model.run_once import RESTART_ADVICE
 from swarmpy.model.service import MemberWait, Service
 from swarmpy.model.states import Availability, NodeState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
@@ -28,7 +32,7 @@ from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.registry.reference import parse_reference
 from swarmpy.security.server_certificates import format_time
-from swarmpy.units import human_bytes
+from swarmpy.units import human_bytes, human_duration
 
 MAX_QUOTE_LENGTH: Final = 400
 """The maximum length of a status text that a cause quotes, in characters."""
@@ -149,6 +153,19 @@ def for_missing_stats(node: Node) -> IssueAdvice:
         "the traffic through it or the CPU use of its tasks is unknown, so autoscaled services keep their replicas",
         f"upgrade {node.name} if it runs an older release; otherwise read `journalctl -u swarmpyd` there",
     )
+
+
+def for_half_initialized(view: StoreView, service: Service, task: Task) -> IssueAdvice:
+    node = view.get(NODES, task.node_id)
+    fix = half_initialized_fix(service, task, task.node_id if node is None else remedies.node_ref(view, node))
+    accept = remedies.accept_half_initialized(service.name)
+    return IssueAdvice(describe_half_initialized(service, task), fix, (accept,))
+
+
+def for_exited_service(service: Service, task: Task) -> IssueAdvice:
+    uptime = human_duration(task.status_at - task.ready_since)
+    cause = f"task {_task_name(service, task)} exited with code 0 after {uptime}, and its file sets no restart policy"
+    return IssueAdvice(cause, f"{RESTART_ADVICE}, and deploy again")
 
 
 def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> IssueAdvice:
@@ -313,8 +330,8 @@ def for_closed_ports(service: Service, task: Task) -> IssueAdvice:
     )
 
 
-def for_failed_update(service: Service, failed: Task | None) -> IssueAdvice:
-    """Explain a paused or rolled back update. `failed` is the service's newest failed task."""
+def for_failed_update(service: Service, failed: Task | None, replaced: HistoryEntry | None = None) -> IssueAdvice:
+    """Explain a paused or rolled back update, given the service's newest failed task and its previous version."""
     status, name = service.update_status, service.name
     cause = _quote(status.message)
     evidence = f"logs {hook_job_name(name)}" if failed_hook(service) else f"ps {name}"
@@ -324,6 +341,8 @@ def for_failed_update(service: Service, failed: Task | None) -> IssueAdvice:
             evidence = f"logs {name}"
     elif status.state is UpdateState.ROLLBACK_COMPLETED:  # the message no longer has the cause
         cause = "the new tasks did not become ready" if failed is None else _for_stopped_task(service, failed).cause
+        if replaced is not None and replaced.verdict and (failed is None or failed.spec_version != replaced.number):
+            cause = _quote(replaced.message)
     fix = f"find the error in `swarmpy service {evidence}`, and deploy a corrected version"
     if status.state is UpdateState.PAUSED and service.previous_spec is not None:
         fix = f"{fix}, or run `swarmpy service rollback {name}`"

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts import advice, shortages
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
+from swarmpy.manager.alerts.deploys import deploy_issues
 from swarmpy.manager.alerts.dns_zones import zone_issues
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.mesh import mesh_issues
@@ -26,14 +27,16 @@ from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
+from swarmpy.manager.alerts.unsaved_files import for_unsaved_files, reported_by_service
 from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, UPGRADES
+from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICES, TASKS, UPGRADES
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by, data_left_behind
 from swarmpy.model.failures import is_crash, recent_failures
+from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node, NodeSpec
@@ -41,7 +44,8 @@ from swarmpy.model.reboot import RebootStep
 from swarmpy.model.release_progress import awaited_action, awaits_hook
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.route_status import CertificateState
-from swarmpy.model.service import Service
+from swarmpy.model.run_once import find_stopped_task, may_run_once
+from swarmpy.model.service import Service, version_id
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState
 from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.task import Task
@@ -135,17 +139,15 @@ def find_issues(
         if is_helper(service.name):  # its failure is that of its service's update or restore
             continue
         _record(findings, "service", service, _check_data(view, service, now))
+        _record(findings, "service", service, _check_starts(view, service))
         _record(findings, "service", service, _check_awaited_loop(service, loops))
         _record(findings, "service", service, _check_login(service, denied_pulls or {}))
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(certificates, service, has_edge, now))
-        if service.spec.mode.kind.is_job:
-            _record(findings, "service", service, _check_job(view, service, now))
-        else:
-            _record(findings, "service", service, _check_replicas(view, service, down, now))
-            _record(findings, "service", service, _check_update(view, service, now))
+        _record(findings, "service", service, _check_tasks(view, service, down, now))
+    _record_unsaved_files(findings, view, reports)
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
-    findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now))
+    findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
     _record_clocks(findings, view, clock_offsets)
     findings.issues += list(operation_issues(view, findings.issues, now))
     findings.issues = [_with_stack(view, issue) for issue in findings.issues]
@@ -203,6 +205,19 @@ def _record_pairs(findings: DetectedIssues, view: StoreView, faults: Mapping[str
     broken_pairs, undecided_pairs = pair_issues(view, faults, now)
     findings.issues += broken_pairs
     findings.undecided |= undecided_pairs
+
+
+def _record_unsaved_files(findings: DetectedIssues, view: StoreView, reports: Mapping[str, StatsReport]) -> None:
+    reported = reported_by_service(view, reports)
+    expected = (reports.get(node.id) for node in view.all(NODES) if node.state is not NodeState.DOWN)
+    is_complete = all(report is not None and report.unsaved_files is not None for report in expected)
+    for service in view.all(SERVICES):
+        own = reported.get(service.name.casefold())
+        if own and (found := for_unsaved_files(view, service, own)):
+            details = _IssueDetails(Condition.UNSAVED_FILES, Severity.WARNING, "has data outside its volumes", found)
+            _record(findings, "service", service, iter([details]))
+        elif service.has_safe_defaults and not is_complete:
+            findings.undecided.add(issue_key(Condition.UNSAVED_FILES, service.id))
 
 
 def _record_clocks(findings: DetectedIssues, view: StoreView, offsets_s: Mapping[str, float] | None) -> None:
@@ -278,6 +293,14 @@ def _check_serving_node(node: Node, problems: Sequence[str] | None) -> _Checks:
     elif problems:
         found = advice.for_route_problems(node, problems)
         yield _IssueDetails(Condition.ROUTES_FAILING, Severity.WARNING, "has a problem serving routes", found)
+
+
+def _check_tasks(view: StoreView, service: Service, down: Mapping[str, Node], now: float) -> _Checks:
+    if service.spec.mode.kind.is_job:
+        yield from _check_job(view, service, now)
+    else:
+        yield from _check_replicas(view, service, down, now)
+        yield from _check_update(view, service, now)
 
 
 def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node], now: float) -> _Checks:
@@ -359,6 +382,18 @@ def _check_data(view: StoreView, service: Service, now: float) -> _Checks:
         yield _IssueDetails(Condition.DATA_LEFT_BEHIND, Severity.WARNING, summary, found, claims[0].left_at)
 
 
+def _check_starts(view: StoreView, service: Service) -> _Checks:
+    if not (service.spec.task.container.mounts or service.image_volumes or may_run_once(service)):
+        return
+    tasks = view.find(TASKS, "service_id", service.id)
+    for task in half_initialized_tasks(tasks)[:1]:
+        found = advice.for_half_initialized(view, service, task)
+        yield _IssueDetails(Condition.DATA_HALF_INITIALIZED, Severity.CRITICAL, "may have half initialized data", found)
+    if (stopped := find_stopped_task(service, tasks)) is not None:
+        summary, found = "has exited, and is not restarted", advice.for_exited_service(service, stopped)
+        yield _IssueDetails(Condition.SERVICE_EXITED, Severity.WARNING, summary, found, stopped.status_at)
+
+
 def _check_awaited_loop(service: Service, failures: LoopFailures) -> _Checks:
     """Report a service that a failing loop holds up, since a user with a role on its stack sees no node's issues."""
     for loop, is_needed, summary in (
@@ -427,7 +462,8 @@ def _check_update(view: StoreView, service: Service, now: float) -> _Checks:
     else:
         return
     failed = last_failure(view.find(TASKS, "service_id", service.id))
-    found = advice.for_failed_update(service, failed)
+    replaced = view.get(SERVICE_HISTORY, version_id(service.id, service.spec_version - 1))
+    found = advice.for_failed_update(service, failed, replaced)
     yield _IssueDetails(Condition.UPDATE_FAILED, Severity.WARNING, summary, found, status.started_at)
 
 

@@ -24,7 +24,7 @@ def for_missing_data(view: StoreView, service: Service, now: float) -> IssueAdvi
 
     A replica that only follows the writers of a shared volume is left to their issue.
     """
-    if not service.spec.task.container.mounts:
+    if not service.spec.task.container.mounts and not service.image_volumes:
         return None
     waiting = (task for task in view.find(TASKS, "service_id", service.id) if waits_for_missing_data(task))
     for task in sorted(waiting, key=lambda task: task.slot):

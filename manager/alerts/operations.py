@@ -34,7 +34,12 @@ def operation_issues(view: StoreView, others: Collection[ClusterIssue], now: flo
 
 
 def _has_waited_long(operation: Operation, now: float) -> bool:
-    """A reboot's wait for its turn does not count, since that grows with the length of the queue."""
+    """A reboot's wait for its turn does not count, since that grows with the length of the queue.
+
+    Nor does a deploy's wait, since the service that it waits for has its own issues.
+    """
+    if operation.kind == OperationKind.DEPLOY:
+        return False
     if operation.kind == OperationKind.REBOOT and operation.blocked_by.startswith(OperationKind.REBOOT):
         return False
     limit_s = UNFINALIZED_UPGRADE_S if operation.step == UpgradeState.UPGRADED else LONG_WAIT_S

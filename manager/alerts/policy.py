@@ -24,6 +24,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.MEMBER_AWAITED: 120.0,
     Condition.DATA_LEFT_BEHIND: 0.0,
     Condition.DATA_MISSING: 0.0,
+    Condition.UNSAVED_FILES: 0.0,
     Condition.JOB_FAILED: 0.0,
     Condition.JOB_BLOCKED: 120.0,
     Condition.CERTIFICATE_FAILED: 60.0,

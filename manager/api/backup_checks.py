@@ -5,11 +5,15 @@ from __future__ import annotations
 from swarmpy.errors import not_found
 from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.backups.targets import all_targets
+from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.store.tables import BACKUPS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model.features import UPDATE_BACKUPS
 from swarmpy.model.mounts import backed_up_mounts
 from swarmpy.model.protection import protection_warnings
+from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.update_defaults import has_new_image_for_data
 
 
 def check_backups(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec, deploy_id: str) -> list[str]:
@@ -35,6 +39,17 @@ def backup_warnings(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
                 fix = "set --backup-schedule or `x-swarmpy.backup`"
                 return [*warnings, f"volume {status.volume} used to be backed up, but is not now: {fix}"]
     return warnings
+
+
+def unsaved_update_warnings(view: StoreView, service: Service, spec: ServiceSpec) -> list[str]:
+    """Return a warning if a service gets a new ready-made image outside a deploy, and thus without a backup."""
+    if not service.stack or not has_new_image_for_data(service.spec, spec) or cluster_level(view) < UPDATE_BACKUPS:
+        return []
+    users = DataUsers(view, ())
+    backed_up = (other for other in stack_services(view, service.stack) if other.spec.backup)
+    if not any(users.may_use(spec, other) for other in backed_up):
+        return []
+    return ["no backup was made before this new image, which may migrate data: `swarmpy stack deploy` makes one first"]
 
 
 def _unknown_target(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec) -> str:

@@ -160,12 +160,9 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
         def change(tx: Transaction) -> None:
             for covered in _covered_by(tx, request.ref):
-                stored = tx.get(BACKUPS, covered.id)
-                status = plan.reconciled(stored, covered, now)
+                status = plan.request(tx, covered, work, now)
                 if status.problem or (work is BackupWork.TRIAL and status.latest is None):
                     raise precondition(f"{status.label}: {status.problem or 'it has no backup yet: make one first'}")
-                status = plan.with_work(status, work, requested=status.work(work).requested + 1)
-                (tx.update if stored else tx.create)(BACKUPS, replace(status, updated_at=now))
 
         await self._store.update(change, request_id=checked_request_id(request))
         view = unfiltered(self._store.view())

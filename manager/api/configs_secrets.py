@@ -82,22 +82,22 @@ class ConfigOrSecretApi(Generic[T]):
 
     async def remove(self, ref: str, request_id: str) -> str:
         """Remove an object and return its id. Raises FAILED_PRECONDITION if services use it."""
+        return await self._store.update(lambda tx: remove_config_or_secret(tx, self._table, ref), request_id=request_id)
 
-        def change(tx: Transaction) -> str:
-            row, noun = find_named(tx, self._table, ref), self._table.noun
-            users = dependent_services(tx, lambda task: uses_object(task, row.id))
-            if users:
-                raise precondition(
-                    f"{noun} {row.name} is in use by {format_names('service', users)}: remove them, or remove "
-                    "it from them "
-                    f"with `swarmpy service update --{noun}-rm {row.name}`"
-                )
-            if isinstance(row, Secret):
-                check_secret_is_unused(tx, row.name)
-            tx.delete(self._table, row.id)
-            return row.id
 
-        return await self._store.update(change, request_id=request_id)
+def remove_config_or_secret(tx: Transaction, table: Table[T], ref: str) -> str:
+    row, noun = find_named(tx, table, ref), table.noun
+    users = dependent_services(tx, lambda task: uses_object(task, row.id))
+    if users:
+        raise precondition(
+            f"{noun} {row.name} is in use by {format_names('service', users)}: remove them, or remove "
+            "it from them "
+            f"with `swarmpy service update --{noun}-rm {row.name}`"
+        )
+    if isinstance(row, Secret):
+        check_secret_is_unused(tx, row.name)
+    tx.delete(table, row.id)
+    return row.id
 
 
 def without_data(row: T) -> T:

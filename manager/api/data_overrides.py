@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 
 from swarmpy.errors import precondition
+from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.operations.waits import Operations, start_time
@@ -15,9 +18,12 @@ from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, placement_affinity
 from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.model import features
+from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.service import MemberOverride, Service
 from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.task import Task
+from swarmpy.model.unsaved_files import MAX_ACKNOWLEDGED
 
 
 def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
@@ -65,21 +71,39 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
     return released
 
 
-def acknowledge_data(ref: str, tx: Transaction) -> list[str]:
-    """Record that the data which a service's tasks have left behind needs no attention, and describe that data.
+def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transaction) -> list[str]:
+    """Accept the data that a service's tasks have left behind or half initialized, and describe that data.
 
-    This covers as many volumes and directories as fit in the transaction.
+    This covers as many volumes and directories as fit in the transaction, and the paths of the unsaved files in
+    the nodes' `reports`.
 
     Raises:
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if there is no such data.
     """
     service = find_service(tx, ref)
     claims = data_left_behind(tx, service.name)[: MAX_CHANGES // 2]  # the audit log needs rows too
-    if not claims:
+    paths = unacknowledged_paths(service, reported_by_service(tx, reports).get(service.name.casefold(), ()))
+    accepted = _accept_half_initialized(tx, service)
+    if not claims and not paths and not accepted:
         raise precondition(f"service {service.name} has left no data behind: there is nothing to acknowledge")
     for claim in claims:
         transitions.acknowledge(tx, claim)
-    return list(dict.fromkeys(claim.location for claim in claims))
+    if paths := paths[:MAX_ACKNOWLEDGED]:
+        check_feature_level(tx, "acknowledged files", features.WRITABLE_FILES)
+        acknowledged = (*service.acknowledged_files, *paths)[-MAX_ACKNOWLEDGED:]
+        tx.update(SERVICES, msgspec.structs.replace(service, acknowledged_files=acknowledged))
+    return [*dict.fromkeys(claim.location for claim in claims), *paths, *accepted]
+
+
+def _accept_half_initialized(tx: Transaction, service: Service) -> list[str]:
+    """Have the nodes forget the failed first starts. A successor that has yet to start would report them again."""
+    tasks = tx.find(TASKS, "service_id", service.id)
+    found = half_initialized_tasks(tasks)[: MAX_CHANGES // 8]
+    for reporter in found:
+        for task in tasks:
+            if task is reporter or (task.is_wanted and task.slot == reporter.slot):
+                tx.update(TASKS, msgspec.structs.replace(task, accepts_data=True))
+    return [f"the half initialized volume {name}" for task in found for name in task.half_initialized]
 
 
 def _is_waiting(tx: Transaction, task: Task) -> bool:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from hashlib import sha256
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from swarmpy.errors import invalid
-from swarmpy.manager.policy.history import keeps_history, spec_size_bytes, unscaled
+from swarmpy.manager.policy.history import keeps_history, spec_digest, spec_size_bytes, unscaled
 from swarmpy.manager.store.tables import DEPLOY_RECORDS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -24,14 +22,6 @@ RESUME_WINDOW_S: Final = 3600.0
 
 _MAX_DELETIONS: Final = 100
 """Obsolete records to delete in one transaction. Later changes delete the rest."""
-
-_ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
-
-
-def spec_digest(spec: ServiceSpec) -> bytes:
-    """Return a digest of a spec that scaling and restarts do not change."""
-    comparable = replace(spec, mode=replace(spec.mode, replicas=0), task=replace(spec.task, force_update=0))
-    return sha256(_ENCODER.encode(comparable)).digest()
 
 
 def latest_deploy(view: StoreView, stack: str) -> list[DeployRecord]:
@@ -83,6 +73,12 @@ def amend_deploy_record(tx: Transaction, service: Service, spec: ServiceSpec) ->
     amended = replace(record, before=_unless_too_large(before), digest=digest)
     if amended != record:
         tx.update(DEPLOY_RECORDS, amended)
+
+
+def mark_undone(tx: Transaction, service: Service) -> None:
+    """Mark a service's deploy as undone by a rollback with data, so that `stack rollback` skips the service."""
+    if (record := tx.get(DEPLOY_RECORDS, service.id)) is not None:
+        tx.update(DEPLOY_RECORDS, replace(record, before=None, is_undone=True))
 
 
 def _unless_too_large(spec: ServiceSpec | None) -> ServiceSpec | None:

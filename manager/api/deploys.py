@@ -1,4 +1,4 @@
-"""The Deploys gRPC service: orders a stack's deploys, and lists them."""
+"""The Deploys gRPC service: orders a stack's deploys, stages and commits them, and lists them."""
 
 from __future__ import annotations
 
@@ -9,18 +9,32 @@ from swarmpy.api.v1 import deploys_pb2 as pb
 from swarmpy.api.v1 import deploys_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.clock import Clock
-from swarmpy.errors import invalid
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.preconditions import checked_request_id
-from swarmpy.manager.deploys.ordering import begin_deploy, end_deploy, find_deploy, is_stack_empty
-from swarmpy.manager.deploys.results import stack_deploys, with_result
+from swarmpy.manager.deploys.ordering import REMOVED_MESSAGE, begin_deploy, end_deploy, find_deploy, is_stack_empty
+from swarmpy.manager.deploys.results import with_result
+from swarmpy.manager.deploys.staging import commit_deploy, stage_services
+from swarmpy.manager.deploys.steps import with_run
+from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import STACK_DEPLOYS
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, STACK_DEPLOYS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import get_cluster, require_feature_level
+from swarmpy.manager.store.watch import next_or_deadline
+from swarmpy.model import features
 from swarmpy.model.access import Role
-from swarmpy.model.deploys import DeployedService, DeployTicket, StackDeploy
+from swarmpy.model.deploy_run import (
+    MAX_SERVICES_PER_CALL,
+    MAX_STAGED_SERVICES,
+    DeployEventKind,
+    DeployRun,
+    DesiredService,
+    StackObject,
+)
+from swarmpy.model.deploys import DeployedService, DeployResult, DeployTicket, StackDeploy
 from swarmpy.model.service import SourceRevision
 from swarmpy.model.task import sanitize_text
 from swarmpy.rpc.convert import fill, from_proto
@@ -30,6 +44,8 @@ from swarmpy.rpc.convert import fill, from_proto
 MAX_NAMES_LENGTH: Final = 100_000
 """The limit on the names of a deploy's stack, services, secrets and configs, in total."""
 MAX_COMMIT_TEXT_LENGTH: Final = 100
+MAX_WAIT_S: Final = 2.0
+"""How long `WaitDeploy` waits for a change. A result that is derived from the services does not change the row."""
 
 
 class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
@@ -46,6 +62,11 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         names = (request.stack, *request.services, *request.data)
         if not all(names) or sum(map(len, names)) > MAX_NAMES_LENGTH:
             raise invalid(f"a deploy's names must not be empty, or exceed {MAX_NAMES_LENGTH:,} characters in total")
+        if request.is_staged and len(request.services) > MAX_STAGED_SERVICES:
+            raise invalid(
+                f"stack {request.stack} has {len(request.services)} services, and one deploy takes "
+                f"{MAX_STAGED_SERVICES} at most: split the stack, or name the services to deploy"
+            )
         now_s = self._clock.now()
         deploy = StackDeploy(
             id=new_id(self._random_bytes),
@@ -60,22 +81,70 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
             is_partial=request.is_partial,
             created_at=now_s,
             updated_at=now_s,
+            run=DeployRun(token_id=caller.token_id, address=caller.source) if request.is_staged else None,
         )
 
         def change(tx: Transaction) -> StackDeploy:
             if not 0 < deploy.ticket.revision < tx.revision:  # one from the future would block all other deploys
                 raise invalid("the deploy's ticket is not from this swarm, or from before its restore: deploy again")
+            if request.is_staged:
+                require_feature_level(get_cluster(tx), "deploys by the managers", features.LEADER_DEPLOYS)
             return begin_deploy(tx, deploy)
 
         response = pb.BeginDeployResponse()
-        fill(response.deploy, await self._store.update(change, request_id=checked_request_id(request)))
+        fill(response.deploy, shown_deploy(await self._store.update(change, request_id=checked_request_id(request))))
+        return response
+
+    async def StageDeploy(self, request: pb.StageDeployRequest, context: Any) -> pb.StageDeployResponse:
+        if len(request.services) > MAX_SERVICES_PER_CALL:
+            raise invalid(f"one call stages {MAX_SERVICES_PER_CALL} services at most: send the others in further calls")
+        for desired in (one for one in request.services if one.HasField("source")):
+            checked_source(desired.source)
+        services, caller = [from_proto(one, DesiredService) for one in request.services], current_caller()
+
+        def change(tx: Transaction) -> None:
+            stage_services(tx, find_deploy(tx, caller, request.id), caller, services, self._clock.now())
+
+        await self._store.update(change, request_id=checked_request_id(request))
+        return pb.StageDeployResponse()
+
+    async def CommitDeploy(self, request: pb.CommitDeployRequest, context: Any) -> pb.CommitDeployResponse:
+        unused, caller = [from_proto(one, StackObject) for one in request.unused], current_caller()
+        nouns = (NETWORKS.noun, SECRETS.noun, CONFIGS.noun)
+        if any(one.noun not in nouns for one in unused) or sum(len(one.name) for one in unused) > MAX_NAMES_LENGTH:
+            raise invalid(
+                f"a deploy prunes networks, secrets and configs, with names of {MAX_NAMES_LENGTH:,} characters at most"
+            )
+
+        def change(tx: Transaction) -> StackDeploy:
+            deploy = find_deploy(tx, caller, request.id)
+            return commit_deploy(
+                tx, deploy, caller, unused, self._clock.now(), prune=request.prune, skip_backup=request.skip_backup
+            )
+
+        response = pb.CommitDeployResponse()
+        fill(response.deploy, shown_deploy(await self._store.update(change, request_id=checked_request_id(request))))
+        return response
+
+    async def WaitDeploy(self, request: pb.WaitDeployRequest, context: Any) -> pb.WaitDeployResponse:
+        deadline_s = self._clock.monotonic() + MAX_WAIT_S
+        with self._store.watch(STACK_DEPLOYS) as watch:
+            while (deploy := self._store.view().get(STACK_DEPLOYS, request.id)) and deploy.version == request.version:
+                if await next_or_deadline(watch, self._clock, deadline_s) is None:
+                    break
+        if deploy is None:
+            raise SwarmError(Code.OUT_OF_SEQUENCE, REMOVED_MESSAGE)
+        if deploy.result is DeployResult.IN_PROGRESS and not deploy.is_active:
+            deploy = with_result(unfiltered(self._store.view()), deploy, self._clock.now())
+        response = pb.WaitDeployResponse()
+        fill(response.deploy, shown_deploy(deploy))
         return response
 
     async def EndDeploy(self, request: pb.EndDeployRequest, context: Any) -> pb.EndDeployResponse:
         def change(tx: Transaction) -> None:
             deploy = find_deploy(tx, current_caller(), request.id)
             end_deploy(tx, deploy, self._clock.now(), has_failed=request.has_failed)
-            if is_stack_empty(tx, deploy.stack):
+            if is_stack_empty(tx, deploy.stack) and not deploy.is_active:
                 tx.delete(STACK_DEPLOYS, deploy.id)
 
         await self._store.update(change, request_id=checked_request_id(request))
@@ -84,8 +153,20 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
     async def ListDeploys(self, request: pb.ListDeploysRequest, context: Any) -> pb.ListDeploysResponse:
         view, response = self._store.view(), pb.ListDeploysResponse()
         for deploy in stack_deploys(view, request.stack):
-            fill(response.deploys.add(), with_result(unfiltered(view), deploy, self._clock.now()))
+            fill(response.deploys.add(), shown_deploy(with_result(unfiltered(view), deploy, self._clock.now())))
         return response
+
+
+def shown_deploy(deploy: StackDeploy) -> StackDeploy:
+    """Return a deploy without its client's identity and, for viewers, without the messages that may quote a spec."""
+    if deploy.run is None:
+        return deploy
+    hidden = (
+        () if current_caller().may(Role.OPERATOR, deploy.stack) else (DeployEventKind.WARNING, DeployEventKind.REFUSED)
+    )
+    return with_run(
+        deploy, token_id="", address="", events=tuple(one for one in deploy.run.events if one.kind not in hidden)
+    )
 
 
 def checked_source(source: types.SourceRevision) -> SourceRevision:

@@ -287,8 +287,8 @@ def no_leader_error() -> SwarmError:
     """Return the error of a call that needs a leader while there is none."""
     return SwarmError(
         Code.UNAVAILABLE,
-        "no leader: an election is in progress, or more than half of the managers are unreachable; see `swarmpy "
-        "swarm status`, and try again",
+        "no leader: an election is in progress, more than half of the managers are unreachable, or this one is cut "
+        "off; see `swarmpy swarm status`, and try again",
     )
 
 

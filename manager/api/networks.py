@@ -81,28 +81,28 @@ class NetworksApi:
 
     async def remove(self, ref: str, request_id: str) -> str:
         """Remove a network and return its id. Raises FAILED_PRECONDITION if services or containers use it."""
+        return await self._store.update(lambda tx: remove_network(tx, ref), request_id=request_id)
 
-        def change(tx: Transaction) -> str:
-            network = find_network(tx, ref)
-            users = dependent_services(tx, lambda task: any(one.target == network.id for one in task.networks))
-            if users:
-                raise precondition(
-                    f"network {network.name} is in use by {format_names('service', users)}: remove them, or "
-                    "detach them "
-                    f"with `swarmpy service update --network-rm {network.name}`"
-                )
-            containers = containers_on_network(tx, network.id)
-            if containers:
-                raise SwarmError(
-                    Code.FAILED_PRECONDITION,
-                    f"network {network.name} is in use by {_format_containers(tx, containers)}: an admin can remove "
-                    f"them, or run `swarmpy network disconnect {network.name} CONTAINER` on their nodes",
-                    about="container",
-                )
-            tx.delete(NETWORKS, network.id)
-            return network.id
 
-        return await self._store.update(change, request_id=request_id)
+def remove_network(tx: Transaction, ref: str) -> str:
+    network = find_network(tx, ref)
+    users = dependent_services(tx, lambda task: any(one.target == network.id for one in task.networks))
+    if users:
+        raise precondition(
+            f"network {network.name} is in use by {format_names('service', users)}: remove them, or "
+            "detach them "
+            f"with `swarmpy service update --network-rm {network.name}`"
+        )
+    containers = containers_on_network(tx, network.id)
+    if containers:
+        raise SwarmError(
+            Code.FAILED_PRECONDITION,
+            f"network {network.name} is in use by {_format_containers(tx, containers)}: an admin can remove "
+            f"them, or run `swarmpy network disconnect {network.name} CONTAINER` on their nodes",
+            about="container",
+        )
+    tx.delete(NETWORKS, network.id)
+    return network.id
 
 
 def _format_containers(view: StoreView, containers: Sequence[ContainerAttachment]) -> str:

@@ -16,11 +16,12 @@ from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.backups import plan as backup_plan
+from swarmpy.manager.deploys.steps import finished, undoing
 from swarmpy.manager.mesh import requests as mesh_requests
 from swarmpy.manager.operations.waits import list_operations
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, UPGRADES, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, STACK_DEPLOYS, UPGRADES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.manager.transfers import requests as transfer_requests
@@ -28,6 +29,7 @@ from swarmpy.manager.upgrades import requests as upgrade_requests
 from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.backup import BackupWork
+from swarmpy.model.deploys import DeployResult
 from swarmpy.model.node import with_spec
 from swarmpy.model.operation import Operation, OperationKind
 from swarmpy.model.states import Availability
@@ -99,6 +101,12 @@ def _cancel(tx: Transaction, operation: Operation, now: float) -> None:
             transfer = tx.get(VOLUME_TRANSFERS, operation.object_id)
             assert transfer is not None, "the operation is derived from it"
             transfer_requests.cancel(tx, transfer)
+        case OperationKind.DEPLOY:
+            deploy = tx.get(STACK_DEPLOYS, operation.object_id)
+            assert deploy is not None, "the operation is derived from it"
+            message = f"{current_caller().user} canceled it"
+            ended = finished(deploy, DeployResult.FAILED, message, now)  # a rollback with data has changed nothing yet
+            tx.update(STACK_DEPLOYS, undoing(deploy, message, now) if deploy.restore is None else ended)
         case OperationKind.BACKUP | OperationKind.TRIAL:
             require_feature_level(get_cluster(tx), "canceled backups", features.CANCELED_BACKUPS)
             work = BackupWork(operation.kind)

@@ -14,10 +14,11 @@ from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.manager.volumes.data_moves import replica_data
+from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model import renames
 from swarmpy.model.access import Role
+from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.volume_claim import VolumeClaim
@@ -46,7 +47,7 @@ def rename_conflicts(
     """
     if STACK_LABEL not in spec.labels or not spec.task.container.mounts or not cluster_spec(view).has_safe_defaults:
         return
-    messages = _second_writers(spec, others) if before is None else _empty_starts(view, spec, before.spec)
+    messages = _second_writers(spec, others) if before is None else _empty_starts(view, spec, before.effective_spec)
     yield from (Problem(_PATH, message) for message in messages)
 
 
@@ -68,18 +69,23 @@ def _empty_starts(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> It
     mounted = {mount.source for mount in spec.task.container.mounts}
     for old in (mount for mount in renames.kept_volumes(before) if mount.source not in mounted):
         for new in (mount for mount in renames.stack_volumes(spec) if renames.is_same_path(mount, old)):
+            # A volume that the service had at another path does not have the data of this one.
+            is_moved = is_image_volume(old) and any(one.source == new.source for one in before.task.container.mounts)
             is_filled = any(claim.has_data for claim in claims_by(view, "volume", new.source))
-            if new not in renames.kept_volumes(spec) or is_filled or _data_in(view, spec, new):
+            if new not in renames.kept_volumes(spec) or (not is_moved and (is_filled or _data_in(view, spec, new))):
                 continue
             if claim := _data_in(view, before, old):
                 yield (
-                    f"{spec.name} would start with the new, empty volume {new.source} at {new.target}, while its data "
-                    f"is in {claim.location}: to keep the data, give the volume `name: {old.source}` in the file; to "
-                    f"start empty, run `swarmpy service rm {spec.name}` first"
+                    f"{spec.name} would start with the {'' if is_moved else 'new, empty '}volume {new.source} at "
+                    f"{new.target}, while its data is in {claim.location}: to keep the data, give the volume "
+                    f"`name: {old.source}` in the file; to start empty, run `swarmpy service rm {spec.name}` first"
                 )
 
 
 def _data_in(view: StoreView, spec: ServiceSpec, mount: Mount) -> VolumeClaim | None:
     """Return a claim on the data that a replica would find through one of its mounts."""
     task = replace(spec.task, container=replace(spec.task.container, mounts=(mount,)))
-    return next((data.claim for data in replica_data(view, replace(spec, task=task))), None)
+    only = replace(spec, task=task)
+    implied = {one.source for one in with_known_volumes(view, only).task.container.mounts if one != mount}
+    found = replica_data(view, only)
+    return next((data.claim for data in found if data.claim.source not in implied), None)

@@ -11,16 +11,21 @@ from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.api.v1 import restores_pb2 as pb
 from swarmpy.api.v1 import restores_pb2_grpc, transfers_pb2
 from swarmpy.clock import Clock
-from swarmpy.errors import invalid
+from swarmpy.errors import invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.backups import target_of_volume
+from swarmpy.manager.api.deploys import shown_deploy
+from swarmpy.manager.api.dump_checks import check_dumps_are_complete
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.api.stack_restores import StackRestore, by_hand, find_point
 from swarmpy.manager.backups import lost_data, restores
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.owners import restorable_points
+from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
@@ -28,10 +33,13 @@ from swarmpy.manager.transfers.claims import affected_claims, affected_users
 from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.manager.volumes import transitions
 from swarmpy.model.backup import BackupPoint, RestoredBackup, saved_together, select_point
+from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.node import Capability
+from swarmpy.model.restore_point import RestorePoint
 from swarmpy.model.volume import check_volume_name
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import fill
+from swarmpy.security.recovery_key import repository_access
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
@@ -51,7 +59,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         request_id, backups = checked_request_id(request), await self._select_backups(request, _volumes(request))
 
         def change(tx: Transaction) -> VolumeTransfer:
-            transfer = requests.create(tx, self._new_transfer(tx, request, backups), self._clock.now())
+            transfer = requests.create(tx, self._checked_transfer(tx, request, backups), self._clock.now())
             transitions.expect_data(tx, transfer)
             return transfer
 
@@ -62,12 +70,48 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
     async def PlanRestore(self, request: pb.RestoreVolumesRequest, context: Any) -> pb.PlanRestoreResponse:
         backups = await self._select_backups(request, _volumes(request))
         view = self._store.view()
-        transfer = self._new_transfer(view, request, backups)
+        transfer = self._checked_transfer(view, request, backups)
         running = (user for user in affected_users(view, transfer) if user.task.is_wanted and user.task.node_id)
         missing = {claim.source for claim in affected_claims(view, transfer) if claim.is_missing}
         response = pb.PlanRestoreResponse(replicas=sorted({user.name for user in running}), missing=sorted(missing))
         fill(response.transfer, transfer)
         return response
+
+    async def RestoreStack(self, request: pb.RestoreStackRequest, context: Any) -> pb.RestoreStackResponse:
+        stack, response = request.stack, pb.RestoreStackResponse()
+        point = find_point(self._store.view(), stack)
+        await self._check_backups_exist(stack, point)
+
+        def prepare(view: StoreView) -> tuple[StackRestore, list[VolumeTransfer]]:
+            if find_point(view, stack) != point or request.deploy_number not in (0, point.deploy_number):
+                raise precondition(f"stack {stack} was deployed again meanwhile: repeat the command")
+            restore = StackRestore(view, stack, point, force=request.force)
+            groups = restores.by_node(view, restore.backups())
+            return restore, [self._new_transfer(view, pb.RestoreVolumesRequest(), group) for group in groups]
+
+        def change(tx: Transaction) -> StackDeploy:
+            restore, transfers = prepare(tx)
+            return restore.start(tx, new_id(self._random_bytes), transfers, current_caller(), self._clock.now())
+
+        if request.deploy_number:
+            deploy = await self._store.update(change, request_id=checked_request_id(request))
+            fill(response.deploy, shown_deploy(deploy))
+        else:
+            restore, transfers = prepare(self._store.view())
+            fill(response.plan, restore.plan(transfers))
+        return response
+
+    async def _check_backups_exist(self, stack: str, point: RestorePoint) -> None:
+        for backup in point.backups:
+            view, what = self._store.view(), f"backup {backup.point.short_id} of volume {backup.volume}"
+            if (target := view.get(BACKUP_TARGETS, backup.target_id)) is None:
+                raise precondition(f"the target with {what} was removed: add it, {by_hand(stack, backup.volume)}")
+            points = await self._calls.list_points(repository_access(unseal_access(view, target), backup.volume))
+            if all(stored.id != backup.point.id for stored in points):
+                raise precondition(
+                    f"{what} has expired or was deleted from {target.name}, so nothing was changed: "
+                    f"{by_hand(stack, backup.volume)}"
+                )
 
     async def FindLostData(self, request: pb.FindLostDataRequest, context: Any) -> pb.FindLostDataResponse:
         inventory = await self._inventory()
@@ -85,6 +129,14 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
 
         await self._store.update(change, request_id=checked_request_id(request))
         return pb.AdoptDataResponse()
+
+    def _checked_transfer(
+        self, view: StoreView, request: pb.RestoreVolumesRequest, backups: Sequence[RestoredBackup]
+    ) -> VolumeTransfer:
+        transfer = self._new_transfer(view, request, backups)
+        if not (request.backup or request.at or request.new_name):
+            check_dumps_are_complete(view, transfer)
+        return transfer
 
     def _new_transfer(
         self, view: StoreView, request: pb.RestoreVolumesRequest, backups: Sequence[RestoredBackup]

@@ -15,15 +15,23 @@ from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.dependents import format_names
-from swarmpy.manager.api.deploy_records import latest_deploy, spec_digest
+from swarmpy.manager.api.deploy_records import latest_deploy
 from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.release_checks import rollback_warnings
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.service_checks import check_feature_level, service_warnings
-from swarmpy.manager.api.services import restore_spec
-from swarmpy.manager.policy.history import current_entry, earlier_versions, spec_to_restore
+from swarmpy.manager.api.service_writes import restore_spec
+from swarmpy.manager.policy.history import (
+    earlier_versions,
+    kept_versions,
+    spec_digest,
+    spec_to_restore,
+    with_current_scale,
+)
+from swarmpy.manager.policy.restore_points import latest_point
 from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings
+from swarmpy.manager.policy.undo import rerun_reason
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
@@ -35,6 +43,7 @@ from swarmpy.model.history import DeployChange, DeployRecord, HistoryEntry, Stac
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.update_defaults import has_new_image_for_data
 from swarmpy.model.validate import validate_service
 
 MAX_SERVICES_PER_TRANSACTION: Final = 12
@@ -52,7 +61,7 @@ class RollbacksApi:
         """Return the kept versions of a service, newest first and without registry credentials."""
         view = self._store.view()
         service = find_service(view, ref)
-        entries = (current_entry(view, service), *earlier_versions(view, service.id))
+        entries = kept_versions(view, service)
         return [replace(entry, pull_auth=None) for entry in entries]
 
     async def restore_version(
@@ -74,7 +83,7 @@ class RollbacksApi:
             check_version(f"service {service.name}", version, service.spec_revision)
             check_feature_level(tx, "service history", features.RELEASES)
             entry = _find_entry(tx, service, number)
-            spec = _with_current_scale(spec_to_restore(tx, service, entry), service)
+            spec = with_current_scale(spec_to_restore(tx, service, entry), service)
             check_undo_has_effect(tx, service, spec, f"the spec of version {number}")
             description = f"version {number} of service {service.name}"
             check_restorable(tx, spec, description)
@@ -126,14 +135,6 @@ def _find_entry(view: StoreView, service: Service, number: int) -> HistoryEntry:
     numbers = ", ".join(str(entry.number) for entry in reversed(entries))
     advice = f"choose one of {numbers}" if entries else "no earlier version is kept; use `swarmpy service update`"
     raise not_found(f"version {number} of service {service.name} {problem}: {advice}")
-
-
-def _with_current_scale(spec: ServiceSpec, service: Service) -> ServiceSpec:
-    """Return an earlier spec with the service's present replica count and autoscaling, which follow today's load."""
-    current = service.spec
-    if current.mode.kind.is_job:  # a different counter would start a scheduled job at once
-        return replace(spec, task=replace(spec.task, force_update=current.task.force_update))
-    return replace(spec, mode=current.mode, autoscaling=current.autoscaling)
 
 
 def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s: float) -> tuple[int, Any]:
@@ -213,13 +214,17 @@ def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackS
     spec = _spec_before_deploy(record, record.before, service)
     restored = restore_spec(tx, service, spec, now_s)
     warnings = (*undo_warnings(tx, service.spec, spec), *spec_warnings(tx, restored.spec, service.spec))
+    point = latest_point(tx, record.stack)
+    if point is not None and record.name in point.updated and has_new_image_for_data(spec, service.spec):
+        command = f"swarmpy stack rollback --with-data {record.stack}"
+        warnings += (f"its newer image may have migrated data, which stays as it is: `{command}` restores that too",)
     return StackRollbackStep(service_id=record.id, name=record.name, warnings=warnings)
 
 
 def _spec_before_deploy(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
     """Return the spec before a deploy. Its replica count is restored only if no one has scaled the service since."""
     if service.spec.mode.kind.is_job:
-        return _with_current_scale(before, service)
+        return with_current_scale(before, service)
     return before if service.spec.mode.replicas == record.replicas else replace(before, mode=service.spec.mode)
 
 
@@ -230,8 +235,8 @@ def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | No
         return f"the deploy created it; remove it with `swarmpy service rm {record.name}`"
     if record.before is None:
         return "its earlier spec was too large to keep; use `swarmpy service rollback`"
-    if service.spec.mode.kind.is_job and record.before.mode.schedule is None:
-        return "it is a job, which would run again; use `swarmpy service rollback` for that"
+    if reason := rerun_reason(view, service, record.before):
+        return f"{reason}; use `swarmpy service rollback` for that"
     spec = confine_rollback(view, _spec_before_deploy(record, record.before, service), service)
     if service.previous_spec is None:  # the managers have rolled it back
         spec, _ = keep_safeguards(spec, service.spec.release)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, Protocol, cast
@@ -56,6 +56,7 @@ from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeRole
+from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import NodeVerdict
 from swarmpy.rpc.convert import fill, from_proto, pack, to_proto
@@ -93,10 +94,11 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         scheduler: Callable[[], SchedulerQueries],
         query_dns: DnsQuery,
         list_issues: Callable[[], list[ClusterIssue]],
+        reports: Callable[[], Mapping[str, StatsReport]],
         run_dns: DnsRunner = run_in_child,
     ) -> None:
         self._scheduler, self._query_dns, self._list_issues = scheduler, query_dns, list_issues
-        self._store, self._clock = store, clock
+        self._store, self._clock, self._reports = store, clock, reports
         self._broker = broker
         self._join_addr = join_addr
         self._services = ServicesApi(store, clock, random_bytes)
@@ -261,7 +263,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.ProceedServiceResponse(service=_service_to_proto(service))
 
     async def AcknowledgeData(self, request: pb.AcknowledgeDataRequest, context: Any) -> pb.AcknowledgeDataResponse:
-        change = partial(acknowledge_data, request.ref)
+        change = partial(acknowledge_data, request.ref, self._reports())
         return pb.AcknowledgeDataResponse(data=await self._store.update(change, request_id=checked_request_id(request)))
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> pb.ListServicesResponse:

@@ -52,7 +52,13 @@ class BackupCalls(Protocol):
         """Save the images and then the swarm's state. An image that cannot be saved is only reported in the result."""
 
     async def save_volumes(
-        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str, hostname: str
+        self,
+        node_id: str,
+        repositories: Sequence[RepositoryAccess],
+        policy: BackupPolicy,
+        task_id: str,
+        hostname: str,
+        pinned: Sequence[str],
     ) -> list[SavedBackup]: ...
 
     async def verify(
@@ -138,10 +144,16 @@ class ResticCalls:
             return replace(saved, image_error=image_error)
 
     async def save_volumes(
-        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str, hostname: str
+        self,
+        node_id: str,
+        repositories: Sequence[RepositoryAccess],
+        policy: BackupPolicy,
+        task_id: str,
+        hostname: str,
+        pinned: Sequence[str],
     ) -> list[SavedBackup]:
         async with self._connect(node_id) as node:
-            return await node.backups.save(repositories, policy, task_id, hostname)
+            return await node.backups.save(repositories, policy, task_id, hostname, pinned)
 
     async def verify(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, *, prune: bool, part: int

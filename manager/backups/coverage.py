@@ -17,6 +17,8 @@ from swarmpy.manager.volumes.users import claimed_mount
 from swarmpy.model.backup import barred_status_id, swarm_status_id
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.backup_target import BackupTarget, Ownership
+from swarmpy.model.image_volumes import is_image_volume
+from swarmpy.model.mounts import normalize_path
 from swarmpy.model.protection import backup_interval_s
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Mount
@@ -153,11 +155,25 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:
     mounts = data_in_use(view, service)
     by_volume: dict[str, list[VolumeClaim]] = {}
     for claim, mount in mounts.items():
-        if not claim.is_directory and not mount.driver_options:
+        is_outside_dump = policy.mode is BackupMode.DUMP and is_image_volume(mount)  # a dump stands for the named one
+        if not claim.is_directory and not mount.driver_options and not is_outside_dump:
             by_volume.setdefault(claim.source, []).append(claim)
     for name, claims in by_volume.items():
         labels = {key: value for key, value in mounts[claims[0]].labels.items() if "{{" not in value}
-        yield Covered(name, policy, target, service, claims[0], _problem(view, policy, target, claims), labels)
+        problem = _problem(view, policy, target, claims) or _dump_problem(service, policy, mounts[claims[0]])
+        yield Covered(name, policy, target, service, claims[0], problem, labels)
+
+
+def _dump_problem(service: Service, policy: BackupPolicy, dumped: Mount) -> str:
+    """A dump is loaded into the named volume, so it could not restore data that is in an image volume below that."""
+    below = f"{normalize_path(dumped.target)}/"
+    for mount in filter(is_image_volume, service.effective_spec.task.container.mounts):
+        if policy.mode is BackupMode.DUMP and mount.target.startswith(below):
+            return (
+                f"a dump could not be restored, because {mount.target} is the volume {mount.source}: mount that there "
+                f"by name instead of {dumped.source}, or use the mode pause"
+            )
+    return ""
 
 
 def _problem(view: StoreView, policy: BackupPolicy, target: BackupTarget | None, claims: Sequence[VolumeClaim]) -> str:

@@ -12,11 +12,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.manager.store.tables import BACKUPS, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import BACKUPS, SERVICE_VERSIONS, SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.users import current_claims
 from swarmpy.model.backup import RestoredBackup
+from swarmpy.model.deploy_run import staged_id
 from swarmpy.model.helper_services import loader_name
 from swarmpy.model.mounts import backed_up_mounts
 from swarmpy.model.network import NONE
@@ -71,16 +72,30 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
     return ServiceSpec(name=name, labels=spec.labels, task=task, endpoint=EndpointSpec(mode=EndpointMode.DNSRR))
 
 
-def create_loader(tx: Transaction, service: Service, transfer: VolumeTransfer, loader_id: str, now: float) -> None:
-    """Store the loader of a service, with that service's registry credentials."""
-    version, spec = (
-        tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version)),
-        loader_spec(service.spec, transfer),
-    )
+def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now: float) -> ServiceSpec:
+    """Store the loader of a transfer's dump, with its service's registry credentials. Return the spec that it copies.
+
+    In a rollback with data that is the earlier spec, since the earlier image must be able to read the files.
+    """
+    volume, backup = transfer.volumes[0], transfer.backups[0]
+    service = tx.get(SERVICES, backup.service_id) if transfer.deploy_id else None
+    service = service or service_to_load(tx, volume, backup)
+    if service is None:
+        raise precondition("the service or its restore command was removed: deploy it again")
+    original, version = service.spec, tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert version is not None, "a service has its current version"
+    if (staged := tx.get(STAGED_SERVICES, staged_id(transfer.deploy_id, service.name))) and staged.desired:
+        earlier = staged.desired.spec
+        has_command = earlier.backup is not None and earlier.backup.restore_command
+        original = earlier if has_command else replace(earlier, backup=original.backup)
+        version = replace(version, pull_auth=staged.desired.auth)
+    if original.backup is None or not original.backup.restore_command:
+        raise precondition(f"the restore command of service {service.name} was removed: set it again")
+    spec = loader_spec(original, transfer)
     version = replace(version, id=version_id(loader_id, 1), service_id=loader_id, number=1, created_at=now)
     tx.create(SERVICE_VERSIONS, replace(version, name=spec.name, task=spec.task, ports=()))
     tx.create(SERVICES, Service(id=loader_id, spec=spec, created_at=now, updated_at=now, spec_revision=tx.revision))
+    return original
 
 
 def loader_task(view: StoreView, loader_id: str) -> Task | None:
@@ -116,5 +131,5 @@ def writers(view: StoreView, volume: str) -> list[Service]:
         service
         for service in view.all(SERVICES)
         if service.name.casefold() in names
-        or any(mount.source == volume for mount in backed_up_mounts(service.spec.task))
+        or any(mount.source == volume for mount in backed_up_mounts(service.effective_spec.task))
     ]

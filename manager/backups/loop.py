@@ -22,6 +22,7 @@ from swarmpy.manager.backups.reconnect import reconnecting
 from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.policy.quotes import masked_message
+from swarmpy.manager.policy.restore_points import pinned_backups
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
@@ -177,7 +178,8 @@ class BackupRunner:
             return {}
         if (claim := job.covered[0].claim) is not None:
             hostname = claimed_hostname(self._store.view(), claim)
-            saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id, hostname)
+            pinned = list(pinned_backups(self._store.view(), job.ids))
+            saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id, hostname, pinned)
         else:
             saved = [await self._calls.save_state(repositories[0], policy.keep_s, images_in_use(self._store.view()))]
         return {status.id: one for status, one in zip(statuses, saved, strict=True)}

@@ -26,6 +26,7 @@ from swarmpy.manager.backups.coverage import Covered, coverage
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.backup import TRIAL_PARTS, BackupStatus, BackupWork, SavedBackup, WorkStatus
 from swarmpy.model.backup_policy import BackupMode
@@ -131,6 +132,14 @@ def ended(
     return with_work(
         status, work, served=served, next_at=next_at, running_since=0.0, ended_at=now, error=error, failures=failures
     )
+
+
+def request(tx: Transaction, covered: Covered, work: BackupWork, now: float) -> BackupStatus:
+    """Ask the loop for a run that starts after this transaction, and return the stored status."""
+    stored = tx.get(BACKUPS, covered.id)
+    status = reconciled(stored, covered, now)
+    status = with_work(status, work, requested=status.work(work).requested + 1)
+    return (tx.update if stored else tx.create)(BACKUPS, replace(status, updated_at=now))
 
 
 def with_cancel_request(status: BackupStatus, work: BackupWork) -> BackupStatus:

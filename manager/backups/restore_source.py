@@ -127,11 +127,9 @@ class BackupSource:
         self, transfer: VolumeTransfer, loader_id: str, tx: Transaction
     ) -> tuple[tuple[str, ...], float]:
         """Return the command that loads the dump, and the service's monitor period."""
-        service = loader.service_to_load(tx, transfer.volumes[0], transfer.backups[0])
-        if service is None or service.spec.backup is None:
-            raise precondition("the service or its restore command was removed: deploy it again")
-        loader.create_loader(tx, service, transfer, loader_id, self._clock.now())
-        return service.spec.backup.restore_command, service.spec.update.monitor_s
+        spec = loader.create_loader(tx, transfer, loader_id, self._clock.now())
+        assert spec.backup is not None, "only a service with a restore command loads a dump"
+        return spec.backup.restore_command, spec.update.monitor_s
 
     async def _wait_until_healthy(self, transfer: VolumeTransfer, loader_id: str) -> str:
         deadline_s = self._clock.monotonic() + LOADER_START_TIMEOUT_S

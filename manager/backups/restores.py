@@ -64,6 +64,16 @@ def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBa
     )
 
 
+def by_node(view: StoreView, backups: Sequence[RestoredBackup]) -> list[list[RestoredBackup]]:
+    """Group backups by the node that has their volumes now."""
+    covered = coverage(view)
+    groups: dict[tuple[str, ...], list[RestoredBackup]] = {}
+    for backup in backups:
+        node_ids = tuple(_backed_up_nodes(view, backup.volume, covered.get(backup.volume)))
+        groups.setdefault(node_ids, []).append(backup)
+    return list(groups.values())
+
+
 def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
     """Return the node that has the volumes which were backed up; empty if there is none, or it is lost.
 
@@ -136,6 +146,8 @@ def _completed(view: StoreView, backup: RestoredBackup, volume: str) -> Restored
     status = view.get(BACKUPS, volume)
     backup = replace(backup, labels={} if status is None else status.labels)
     if not backup.point.is_stream:
+        return replace(backup, service_id="")
+    if backup.service_id:  # a rollback with data has chosen it
         return backup
     if service := loader.service_to_load(view, volume, backup):
         return replace(backup, service_id=service.id)

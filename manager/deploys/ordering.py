@@ -7,6 +7,8 @@ Of two deploys that overlap, the one whose command started later wins, however l
     A tries to begin, and is refused: nothing was changed
 
 Had A begun first, B would begin all the same, and A's next write would be refused in its own transaction.
+
+A deploy that the leader is carrying out continues until the later one is committed, which may never happen.
 """
 
 from __future__ import annotations
@@ -17,19 +19,23 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.stacks import stack_of
-from swarmpy.manager.deploys.results import find_service, stack_deploys, with_result
+from swarmpy.manager.deploys.results import find_service, with_result
+from swarmpy.manager.deploys.steps import DeployState, finished, undoing, with_run
+from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, TABLES, Scope
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
+from swarmpy.model.deploy_run import DeployEventKind, DeployPhase
 from swarmpy.model.deploys import MAX_DEPLOYS, DeployedService, DeployResult, StackDeploy, superseded_message
 from swarmpy.model.service import Service
 from swarmpy.model.states import UpdateState
 
+REMOVED_MESSAGE: Final = "the stack was removed or deployed again during this deploy: see `swarmpy stack ls`"
 _STACK_TABLES: Final = tuple(table for table in TABLES if table.scope is Scope.STACK)
 
 
@@ -39,11 +45,14 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
     Raises:
         SwarmError: OUT_OF_SEQUENCE if a deploy that started later has begun.
     """
-    _check_no_later(tx, deploy, ())
+    check_no_later(tx, deploy, ())
+    _check_no_restore(tx, deploy.stack)
     history, now_s = stack_deploys(tx, deploy.stack), deploy.created_at
     for earlier in history[MAX_DEPLOYS - 1 :]:
         tx.delete(STACK_DEPLOYS, earlier.id)
-    for earlier in (one for one in history[: MAX_DEPLOYS - 1] if not one.ended_at):
+    if deploy.run is None:
+        supersede_running(tx, deploy, now_s)
+    for earlier in (one for one in stack_deploys(tx, deploy.stack) if not one.ended_at and not one.is_active):
         judged = with_result(tx, earlier, now_s)
         if not judged.ended_at and earlier.overlaps(deploy):
             if judged.result is not DeployResult.IN_PROGRESS:
@@ -57,14 +66,49 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
     return tx.create(STACK_DEPLOYS, replace(deploy, number=history[0].number + 1 if history else 1, services=services))
 
 
+def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None:
+    """Stop the leader's work on the deploys that `later` overlaps.
+
+    One that has made all its changes can still succeed, if `later` leaves those as they are. One that has removed a
+    service for its successor is undone first, since only it has the removed spec.
+    """
+    _check_no_restore(tx, later.stack)
+    for earlier in stack_deploys(tx, later.stack):
+        if earlier.run is None or not earlier.is_active or not earlier.overlaps(later):
+            continue
+        state = DeployState(tx, earlier, now_s)
+        is_applying = earlier.run.phase is DeployPhase.APPLYING
+        kept = {name for name, event in state.latest.items() if event.kind is DeployEventKind.KEPT}
+        if is_applying and later.is_partial and all(entry.name in kept for entry in later.services):
+            continue
+        if later.run and any(one.kind is DeployEventKind.REMOVED and one.successor for one in state.latest.values()):
+            stopped = undoing(earlier, later.summary, now_s) if is_applying else earlier
+        elif is_applying and not (state.pending or earlier.run.pruned or earlier.run.unused):
+            stopped = replace(with_run(earlier, phase=DeployPhase.DONE, waits_for="", awaited=()), is_submitted=True)
+        else:
+            stopped = finished(earlier, DeployResult.SUPERSEDED, later.summary, now_s)
+        tx.update(STACK_DEPLOYS, stopped)
+
+
+def _check_no_restore(view: StoreView, stack: str) -> None:
+    """Refuse to take over from a rollback with data before the images match the data again."""
+    for deploy in stack_deploys(view, stack):
+        if deploy.restore is not None and deploy.is_active and not all(entry.is_changed for entry in deploy.services):
+            raise precondition(
+                f"stack {stack} is being rolled back with its data: try again after `swarmpy stack wait {stack}`"
+            )
+
+
 def end_deploy(tx: Transaction, deploy: StackDeploy, now_s: float, *, has_failed: bool) -> None:
     """Record that the client of a deploy will make no more changes.
 
     Raises:
         SwarmError: OUT_OF_SEQUENCE if it claims to be complete, but a deploy that started later has begun.
     """
+    if deploy.run is not None and not (deploy.is_staging and has_failed):
+        return  # once it is committed, only the leader ends it
     if not has_failed:
-        _check_no_later(tx, deploy, ())
+        check_no_later(tx, deploy, ())
         tx.update(STACK_DEPLOYS, replace(deploy, is_submitted=True, updated_at=now_s))
         return
     judged = with_result(tx, deploy, now_s)
@@ -77,9 +121,7 @@ def find_deploy(view: StoreView, caller: Principal, deploy_id: str) -> StackDepl
     """Return a deploy that the caller may continue. Raises OUT_OF_SEQUENCE if there is none."""
     deploy = view.get(STACK_DEPLOYS, deploy_id)
     if deploy is None or not caller.may(Role.DEPLOYER, deploy.stack):
-        raise SwarmError(
-            Code.OUT_OF_SEQUENCE, "the stack was removed or deployed again during this deploy: see `swarmpy stack ls`"
-        )
+        raise SwarmError(Code.OUT_OF_SEQUENCE, REMOVED_MESSAGE)
     return deploy
 
 
@@ -96,6 +138,8 @@ def track_deploys(clock: Clock, tx: Transaction, caller: Principal, changes: Seq
     for change in changes:
         if change.table is SERVICES and change.before is not None and change.after is not None:
             _record_rollback(tx, caller, change.before, change.after, now_s)
+        elif change.table is SERVICES and change.before is not None:
+            _record_removal(tx, change.before, now_s)
     removed = (one.before for one in changes if one.table in _STACK_TABLES and one.before and one.after is None)
     for stack in dict.fromkeys(map(stack_of, removed)):
         if is_stack_empty(tx, stack):
@@ -107,7 +151,7 @@ def is_stack_empty(view: StoreView, stack: str) -> bool:
     return not any(stack_of(row) == stack for table in _STACK_TABLES for row in view.find(table, "stack", stack))
 
 
-def _check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collection[str]) -> None:
+def check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collection[str]) -> None:
     """Raise OUT_OF_SEQUENCE if a deploy that started later has a service in common, or deploys any `changed_data`."""
     later = [one for one in stack_deploys(view, deploy.stack) if one.ticket > deploy.ticket]
     for other in later:
@@ -118,15 +162,31 @@ def _check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collecti
 
 def _record_changes(tx: Transaction, deploy: StackDeploy, changes: Sequence[RowChange[Any]], now_s: float) -> None:
     data = [row.name for one in changes if one.table in (SECRETS, CONFIGS) and (row := one.after or one.before)]
-    _check_no_later(tx, deploy, data)
-    if deploy.is_undone:
+    if deploy.run is None or deploy.run.phase is DeployPhase.STAGING:
+        check_no_later(tx, deploy, data)
+    if deploy.ended_at and (deploy.is_undone or deploy.run is not None):
         raise SwarmError(Code.OUT_OF_SEQUENCE, f"this deploy has been stopped: {deploy.message}")
     written = {one.after.name: one.after for one in changes if one.table is SERVICES and one.after is not None}
-    if written:
+    if deploy.run is not None and deploy.run.events and deploy.run.events[-1].kind is DeployEventKind.PROTECTED:
+        written = {}  # backup settings alone are no change that a rollback would take back
+    if written or (data and deploy.is_staging):
         services = (
             _entry(written[one.name], is_changed=True) if one.name in written else one for one in deploy.services
         )
         tx.update(STACK_DEPLOYS, replace(deploy, services=tuple(services), updated_at=now_s))
+
+
+def _record_removal(tx: Transaction, service: Service, now_s: float) -> None:
+    """Stop the running deploys of a service that a user removes, since the whole stack may be next.
+
+    A job that the deploy may be waiting for is the exception, since removing it is the way to end that wait.
+    """
+    for deploy in stack_deploys(tx, service.stack):
+        if deploy.is_active and any(entry.name == service.name for entry in deploy.services):
+            state = DeployState(tx, deploy, now_s)
+            is_awaited = service.name in state.pending or state.run.phase is DeployPhase.UNDOING
+            if not (service.spec.mode.kind.is_job and is_awaited):
+                tx.update(STACK_DEPLOYS, state.ended(DeployResult.SUPERSEDED, f"{service.name} was removed"))
 
 
 def _record_rollback(tx: Transaction, caller: Principal, before: Service, after: Service, now_s: float) -> None:
@@ -144,8 +204,12 @@ def _record_rollback(tx: Transaction, caller: Principal, before: Service, after:
             continue
         if entry.spec_revision == before.spec_revision or 0 < restored < entry.spec_version:
             message = f"{caller.user} rolled back {after.name}"
-            undone = replace(with_result(tx, deploy, now_s), result=DeployResult.ROLLED_BACK, message=message)
-            tx.update(STACK_DEPLOYS, replace(undone, ended_at=undone.ended_at or now_s, is_undone=True))
+            if deploy.run is not None and deploy.is_active:
+                undone = undoing(deploy, message, now_s) if deploy.run.phase is DeployPhase.APPLYING else deploy
+            else:
+                undone = replace(with_result(tx, deploy, now_s), result=DeployResult.ROLLED_BACK, message=message)
+                undone = replace(undone, ended_at=undone.ended_at or now_s)
+            tx.update(STACK_DEPLOYS, replace(undone, is_undone=True))
 
 
 def _entry(service: Service, *, is_changed: bool) -> DeployedService:

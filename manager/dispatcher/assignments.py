@@ -12,21 +12,27 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
 
+from msgspec.structs import replace
+
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
+from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
 from swarmpy.manager.volumes.groups import required_copies
+from swarmpy.manager.volumes.image_volumes import gets_image_volumes
+from swarmpy.model import features
 from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.hook import is_hook_job
+from swarmpy.model.image_volumes import for_worker, is_image_volume
 from swarmpy.model.network import to_network_row
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import Task
 from swarmpy.rpc.convert import fill, to_proto
 
@@ -65,7 +71,7 @@ class TaskTemplateCache:
         self.evict(row.id)
         if self._size_bytes >= MAX_TEMPLATE_CACHE_BYTES:
             self._entries, self._size_bytes = {}, 0
-        message = cast(types_pb2.ServiceVersion, to_proto(row))
+        message = cast(types_pb2.ServiceVersion, to_proto(_for_worker(view, row)))
         message.has_deployer = has_deployer(view, row.labels.get(STACK_LABEL, ""))
         template = self._entries[row.id] = CachedTaskTemplate(row, message, message.ByteSize())
         self._size_bytes += max(template.size_bytes, _MIN_ENTRY_BYTES)
@@ -218,13 +224,17 @@ class AssignmentTracker:
         if version is not None and version.task.container.mounts and task.state < TaskState.RUNNING:
             for name, copy in required_copies(view, task, version).items():
                 fill(assigned.required_copies[name], copy)
+        assigned.reports_image_volumes = version is not None and gets_image_volumes(view, version)
         if task.hostname and version is not None and not is_hook_job(version.name):  # a hook runs beside its replica
             assigned.hostname = task.hostname
+        if version is not None and version.task.runtime is Runtime.CONTAINER:
+            assigned.keeps_files = (cluster := find_cluster(view)) is not None and cluster.spec.has_safe_defaults
+            assigned.first_start_s = _first_start_s(view, task)  # its image's volumes may not be mounts yet
         if version is not None and version.ports:
             slot_tasks, service = view.find(TASKS, "place", task.place_key), view.get(SERVICES, task.service_id)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
             history = port_history(task, slot_tasks, aliases)
-            if service is not None and len(slot_tasks) > 1:
+            if service is not None:
                 history = with_probation(view, service, task, history)
             assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
@@ -259,6 +269,23 @@ def port_history(
     return PortHistory(served=tuple(served), unused=predecessor.closed_ports)
 
 
+def _for_worker(view: StoreView, version: ServiceVersion) -> ServiceVersion:
+    if not any(map(is_image_volume, version.task.container.mounts)):
+        return version
+    service = view.get(SERVICES, version.service_id)
+    return replace(
+        version, task=for_worker(version.task, has_slots=service is None or not service.spec.mode.kind.is_global)
+    )
+
+
+def _first_start_s(view: StoreView, task: Task) -> float:
+    """Return how long a task's first start on new data may take; 0 if it is to be a start like any other."""
+    service = view.get(SERVICES, task.service_id)
+    if service is None or not service.has_safe_defaults or service.spec.mode.kind.is_job:
+        return 0.0
+    return progress_deadline_s(service) if cluster_level(view) >= features.OBSERVED_STARTS else 0.0
+
+
 def _version_without_template(task: Task) -> types_pb2.ServiceVersion:
     """Return a task's service version without its template."""
     return types_pb2.ServiceVersion(id=task.service_version_id, service_id=task.service_id, number=task.spec_version)
@@ -267,7 +294,7 @@ def _version_without_template(task: Task) -> types_pb2.ServiceVersion:
 def _fill_assignment(sent: pb.AssignedTask, task: Task, withdrawn_at: int, known_networks: Container[str]) -> None:
     """Fill in a task's assignment message. Deleted networks, which the task's row may still list, are omitted."""
     sent.id, sent.service_id, sent.spec_version = task.id, task.service_id, task.spec_version
-    sent.slot, sent.pinned_to = task.slot, task.pinned_to
+    sent.slot, sent.pinned_to, sent.accepts_data = task.slot, task.pinned_to, task.accepts_data
     sent.state = cast("types_pb2.TaskState.ValueType", task.state)
     sent.desired_state = cast("types_pb2.TaskState.ValueType", task.desired_state)
     sent.desired_reason, sent.withdrawn_at = task.desired_reason, withdrawn_at

@@ -27,6 +27,7 @@ from swarmpy.manager.dispatcher.rate_limiter import AssignmentRateLimiter, is_ur
 from swarmpy.manager.dispatcher.reconnects import ReconnectTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields, role_and_member_id
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
+from swarmpy.manager.policy.probation import excused_tasks
 from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
@@ -34,6 +35,7 @@ from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES,
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
+from swarmpy.manager.volumes.image_volumes import tasks_to_resend
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import Node, client_addresses
@@ -320,6 +322,9 @@ class Dispatcher:
                     session.drop_version(version_change.id)
                 elif version_change.before is not None:
                     session.invalidate_version(version_change.id)
+        for task in (*tasks_to_resend(self.view, commit), *excused_tasks(self.view, commit)):
+            if task.node_id in self._sessions:
+                self._rate_limiter.mark_dirty(self._sessions[task.node_id], task.id, is_urgent=True)
         for network_change in commit.changes_to(NETWORKS):
             if network_change.after is None:
                 for session in self._sessions.values():
@@ -379,6 +384,8 @@ class Dispatcher:
             session.forget_stopped(after.id)
         if before is None or before.node_id != after.node_id or before.desired_state != after.desired_state:
             self._rate_limiter.mark_dirty(session, after.id, is_urgent=is_urgent(after, self.view))
+        elif before.accepts_data != after.accepts_data:
+            self._rate_limiter.mark_dirty(session, after.id)
 
     def _resend_port_history(self, predecessor: Task) -> None:
         """Resend the assignment of a task's replacement, so that it also waits for a port that the task just began to

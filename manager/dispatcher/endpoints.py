@@ -33,7 +33,7 @@ from swarmpy.model.hostnames import first_hostname, task_hostname
 from swarmpy.model.mounts import is_per_task
 from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_withheld
+from swarmpy.model.release_progress import is_rolling_out, is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import EndpointMode, MountType, NodeState
 from swarmpy.model.task import Task
@@ -63,12 +63,14 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         scales_to_zero=service.scales_to_zero,
         volumes=_volume_patterns(service),
         first_hostname=first_hostname(service),
+        is_updating=is_rolling_out(service),  # in either order, because start-first can fall back to stop-first
     )
 
 
 def _volume_patterns(service: Service) -> tuple[str, ...]:
     """Return the volumes that a prune must skip, because the service needs them even while it has no container."""
-    mounts = (mount for mount in service.spec.task.container.mounts if mount.type is MountType.VOLUME and mount.source)
+    all_mounts = service.effective_spec.task.container.mounts
+    mounts = (mount for mount in all_mounts if mount.type is MountType.VOLUME and mount.source)
     needed = (one for one in mounts if service.scales_to_zero or (service.waits_for(one) and not is_per_task(one)))
     return tuple(_placeholders_as_wildcard(mount.source) for mount in needed)
 

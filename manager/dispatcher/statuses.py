@@ -18,6 +18,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
+from swarmpy.manager.volumes.image_volumes import record_image_volumes
 from swarmpy.model import features
 from swarmpy.model.failures import record_status
 from swarmpy.model.states import TaskState
@@ -97,6 +98,10 @@ class TaskStatusWriter:
             # store then waits for it, so that the acknowledgement is never early.
             reports = [(batch.node_id, report) for batch in batches for report in batch.reports]
             await self._store.update_each(reports, partial(_write_status, self._quotes, self._clock.now()))
+            for node_id, (task_id, status) in reports:
+                if status.image_volumes:
+                    record = partial(record_image_volumes, node_id, task_id, status.image_volumes)
+                    await self._store.update_until_done(record)
             for batch in batches:
                 batch.committed()
         finally:
@@ -113,6 +118,15 @@ def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[
         status = msgspec.structs.replace(status, closed_ports=())
     if status.reason and cluster_level(tx) < features.REASONS:
         status = msgspec.structs.replace(status, reason="")
+    if status.image_volumes:
+        status = msgspec.structs.replace(status, image_volumes=())
+    if status.hidden_files and cluster_level(tx) < features.IMAGE_VOLUMES:
+        status = msgspec.structs.replace(status, hidden_files="")
+    is_observed = status.has_listened or status.is_initializing or status.half_initialized
+    if is_observed and cluster_level(tx) < features.OBSERVED_STARTS:
+        status = msgspec.structs.replace(status, has_listened=False, is_initializing=False, half_initialized=())
+    if (status.http_status or status.previous_http_status) and cluster_level(tx) < features.SMOKE_TEST_STATUSES:
+        status = msgspec.structs.replace(status, http_status=0, previous_http_status=0)
     has_history = (status.oom_kills or status.state is TaskState.FAILED) and cluster_level(tx) >= features.TASK_FAILURES
     if status.oom_kills and not has_history:
         status = msgspec.structs.replace(status, oom_kills=0)

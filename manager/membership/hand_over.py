@@ -1,4 +1,4 @@
-"""Transfer of leadership before the leader's planned restart."""
+"""Transfer of leadership to another manager, as before the leader's planned restart."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from swarmpy.manager.membership.group import RaftGroup
 _log: Final = structlog.get_logger()
 
 
-async def hand_over(raft: RaftGroup, reason: str) -> None:
-    """Try once to transfer leadership."""
+async def hand_over(raft: RaftGroup, reason: str, to: int = 0) -> None:
+    """Try once to transfer leadership, by default to the most up-to-date voter."""
     _log.info("leadership_transfer_started", reason=reason)
     try:
-        await raft.transfer()
+        await raft.transfer(to)
     except SwarmError as error:
         _log.warning("leadership_transfer_failed", reason=error.message)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import precondition
 from swarmpy.manager.operations import arbiter, holds
+from swarmpy.manager.operations.deploys import deploy_operations
 from swarmpy.manager.operations.holds import Activity
 from swarmpy.manager.operations.members import AwaitedMembers, awaited_members
 from swarmpy.manager.policy import remedies
@@ -70,6 +71,7 @@ class Operations:
                     replace(operation, waits_for=operation.waits_for or "waits for its turn among the backups")
                 )
         found += filter(None, (_drain(self._view, node) for node in self._view.all(NODES)))
+        found += deploy_operations(self._view)
         return sorted(found, key=lambda operation: (operation.since, operation.id))
 
     def _described(self, activity: Activity, now: float) -> Operation:

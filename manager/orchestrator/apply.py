@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import msgspec
@@ -24,6 +24,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
 from swarmpy.model.history import MAX_VERSIONS
+from swarmpy.model.image_volumes import add_image_volumes
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
@@ -31,6 +32,7 @@ from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.template import target_ports
+from swarmpy.model.verdict import VersionVerdict
 
 _MAX_SERVICE_ROWS: Final = 2 + MAX_VERSIONS
 """Maximum rows written by a status change: the service and, for a rollback, the restored version and the history."""
@@ -52,17 +54,18 @@ class ServiceChangePlan:
     status: UpdateStatus | None = None
     ended: tuple[Run, ...] = ()
     release: ReleaseStatus | None = None
+    verdict: VersionVerdict | None = None
 
     @property
     def changes_service(self) -> bool:
-        return self.status is not None or self.release is not None or bool(self.ended)
+        return self.status is not None or self.release is not None or self.verdict is not None or bool(self.ended)
 
     def split(self) -> Iterator[ServiceChangePlan]:
         """Split the decision into parts that are cheap to copy per transaction.
 
         The first part updates the service row.
         """
-        yield ServiceChangePlan(self.service, self.groups[:_GROUPS_PER_PART], self.status, self.ended, self.release)
+        yield replace(self, groups=self.groups[:_GROUPS_PER_PART])
         for start in range(_GROUPS_PER_PART, len(self.groups), _GROUPS_PER_PART):
             yield ServiceChangePlan(self.service, self.groups[start : start + _GROUPS_PER_PART])
 
@@ -102,6 +105,8 @@ def apply(
 
 
 def _changed_service(tx: Transaction, service: Service, decision: ServiceChangePlan, now: float) -> Service:
+    if decision.verdict is not None:
+        service = msgspec.structs.replace(service, verdict=decision.verdict)
     if decision.release is not None:
         service = msgspec.structs.replace(service, release=decision.release)
     if decision.status is not None:
@@ -146,6 +151,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         id=version_id(service.id, number),
         number=number,
         labels=before.labels,
+        task=add_image_volumes(previous.task, before, service.image_volumes),
         ports=target_ports(before),
         created_at=now,
     )

@@ -5,12 +5,13 @@ The state is updated slot by slot, so that an event does not require a scan. A n
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import nlargest, nsmallest
 
+from swarmpy.manager.orchestrator.judge import judge_symptom, prepare_grace_s
 from swarmpy.manager.orchestrator.lanes import has_canary
-from swarmpy.manager.orchestrator.phase import prepare_grace_s
 from swarmpy.manager.orchestrator.restart import exited_on_its_own
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
@@ -19,6 +20,7 @@ from swarmpy.model.release_progress import canary_count
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,22 +46,23 @@ class CanarySlots:
         """Return the number of canaries."""
         return len(self._ready) + len(self._unready)
 
-    def put(self, context: ServiceContext, place: SlotId, canaries: Sequence[Task] | None) -> None:
-        """Record a slot's canary lane; None removes the slot."""
+    def put(self, context: ServiceContext, place: SlotId, canaries: Sequence[Task] | None) -> float:
+        """Record a slot's canary lane; None removes the slot. Return when it may fail without any event."""
         before = self._unready.pop(place, None)
         self._crashed.pop(place, None)
         for slots in (self._all, self._vacant, self._ready):
             slots.discard(place)
         if canaries is None:
-            return
+            return math.inf
         self._all.add(place)
         if not has_canary(canaries):
             if not place.node_id or context.fits_placement(place.node_id):
                 self._vacant.add(place)
-            return
-        if (crashed := _first_crash(context.service, canaries)) is not None:
-            self._crashed[place] = crashed
+            return math.inf
         task = canaries[-1]
+        finding = judge_symptom(context, task)
+        if (crashed := _first_crash(context.service, canaries)) is not None or finding.state is VerdictState.BAD:
+            self._crashed[place] = crashed or task
         if not context.proof.is_working(task) or context.is_on_down_node(task):
             is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
             since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
@@ -68,6 +71,7 @@ class CanarySlots:
             self._unready[place] = _Unready(task, trusted_at)
         else:
             self._ready.add(place)
+        return finding.due_at
 
     def resize(self, service: Service) -> tuple[list[SlotId], list[SlotId]]:
         """Return the slots in which to start a canary, and those in which to stop one, to reach the policy's number."""
@@ -95,7 +99,10 @@ class CanarySlots:
             return "no canary can start: no node with a task meets the new placement; update without a canary"
         if self._crashed and len(self._crashed) / len(self) > service.spec.update.max_failure_ratio:
             task = self._crashed[min(self._crashed)]
-            return _with_detail(f"canary task {task.id} failed", task.error or task.message)
+            return _with_detail(
+                f"canary task {task.id} failed",
+                task.readiness_problem if task.is_wanted else task.error or task.message,
+            )
         deadline_s = progress_deadline_s(service)
         for one in self._unready.values():
             if one.task is not None and one.since + one.grace_s + deadline_s <= now:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterable
 from functools import partial
@@ -16,28 +17,29 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.orchestrator.actions import Action, SlotActions
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.orchestrator.history import creation_order, tasks_in_slot
+from swarmpy.manager.orchestrator.judge import failed_update, judge_slots, judge_version, needs_findings
 from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import desired_state
 from swarmpy.manager.orchestrator.planner import SlotReconcileResult, reconcile_slot, reconcile_slots, vacate_slot
 from swarmpy.manager.orchestrator.progress import NO_STEP, ServiceProgressTracker, ServiceReconcileStep, tracker_for
-from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
-from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
-from swarmpy.manager.policy.served_ports import previously_served_ports
+from swarmpy.manager.orchestrator.service_context import ServiceContext, stored_context
+from swarmpy.manager.orchestrator.symptoms import SymptomLog
+from swarmpy.manager.orchestrator.work_queue import VERDICT, WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
+from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model import features
 from swarmpy.model.members import has_members
 from swarmpy.model.place import SlotId
-from swarmpy.model.service import MemberWait, Service, version_id
-from swarmpy.model.states import NodeState
+from swarmpy.model.service import MemberWait, Service
+from swarmpy.model.states import NodeState, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VersionVerdict
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.model.wishes import DesiredSlot, DesiredSlotState
 
@@ -45,6 +47,9 @@ T = TypeVar("T")
 
 _YIELD_EVERY: Final = 100
 """Slots reconciled between yields to the event loop; about a millisecond of work."""
+
+_JUDGED_TASKS_PER_S: Final = 10_000
+"""Limits how often a service of more than `_YIELD_EVERY` tasks is judged, since that reads all of them."""
 
 _log = structlog.get_logger()
 
@@ -64,6 +69,8 @@ class Orchestrator:
         self._random_bytes = random_bytes
         self._queue = WorkQueue()
         self._progress: dict[str, ServiceProgressTracker] = {}
+        self._symptoms: dict[str, SymptomLog] = {}
+        self._judged_at: dict[str, float] = {}
         self._since = 0.0  # wall-clock time since which the clock has not jumped
 
     async def run(self) -> None:
@@ -76,7 +83,7 @@ class Orchestrator:
         The caller then starts over, as a new leader would, to recompute all timers.
         """
         self._queue = WorkQueue()
-        self._progress = {}
+        self._progress, self._symptoms, self._judged_at = {}, {}, {}
         self._since = self._clock.now()
         jump_detector = ClockJumpDetector(self._clock)
         await self._queue_all_services()
@@ -152,9 +159,41 @@ class Orchestrator:
         step = NO_STEP if progress is None else self._next_step(context, progress, members)
         await self._record_member_wait(service, members, step.wake_at)
         groups += [group async for group in _iter_yielding(step.groups)]
-        decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release)
+        verdict = await self._judge(service, step)
+        decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release, verdict)
         if groups or decision.changes_service:
             await self._write(decision, watch)
+
+    async def _judge(self, service: Service, step: ServiceReconcileStep) -> VersionVerdict | None:
+        """Return the verdict to store with a step, if it has changed, and arrange for the next judgment."""
+        view, queue, now = self._store.view(), self._queue, self._clock.now()
+        is_suspect = service.id in queue.suspects
+        queue.suspects.discard(service.id)
+        queue.judging.discard(service.id)
+        if service.spec.mode.kind.is_job or cluster_level(view) < features.VERDICTS:
+            return None
+        status, release = step.status or service.update_status, step.release or service.release
+        if step.failure:
+            return failed_update(service, status, step.failure, now)
+        if status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):  # an abort changes no verdict
+            return None
+        context = self._context(msgspec.structs.replace(service, update_status=status, release=release))
+        findings, due_at = None, math.inf
+        if needs_findings(context, is_suspect=is_suspect):
+            was_good = service.current_verdict is None or service.current_verdict.is_proven
+            count = view.count(TASKS, "service_id", service.id)
+            pause_s = count / _JUDGED_TASKS_PER_S if count > _YIELD_EVERY and not was_good else 0.0
+            due_at = self._judged_at.get(service.id, 0.0) + pause_s
+            if now >= due_at:
+                slots = await self._tasks_by_slot(service.id)
+                findings = [one async for one in _iter_yielding(judge_slots(context, slots))]
+                due_at = min((one.due_at for one in findings), default=math.inf)
+                self._judged_at[service.id] = now
+        verdict = judge_version(context, findings)
+        if findings is not None and verdict is not None and not verdict.is_proven:
+            queue.judging.add(service.id)
+        queue.timers.set((service.id, VERDICT), due_at if due_at < math.inf else None)
+        return None if verdict == service.verdict else verdict
 
     def _member_guard(self, context: ServiceContext) -> MemberGuard | None:
         """Return the guard for a service with members. Until all managers can override a wait, there is none."""
@@ -184,6 +223,8 @@ class Orchestrator:
     def _plan_removal(self, service_id: str) -> ServiceChangePlan:
         self._queue.forget(service_id)
         self._progress.pop(service_id, None)
+        self._symptoms.pop(service_id, None)
+        self._judged_at.pop(service_id, None)
         tasks = self._store.view().find(TASKS, "service_id", service_id)
         gone = DesiredSlot(DesiredSlotState.GONE, "its service was removed")
         return ServiceChangePlan(
@@ -224,20 +265,10 @@ class Orchestrator:
             _log.info("orchestrated", service=name, update=update, **done)
 
     def _context(self, service: Service) -> ServiceContext:
-        # Each lookup takes a fresh view, because a view is not valid across an await.
-        return ServiceContext(
-            service,
-            node=lambda node_id: self._store.view().get(NODES, node_id),
-            version=lambda number: self._store.view().get(SERVICE_VERSIONS, version_id(service.id, number)),
-            now=self._clock.now(),
-            since=self._since,
-            nodes=lambda: self._store.view().all(NODES),
-            network_needs=lambda: required_capabilities_by_network(self._store.view()),
-            affinity=lambda task, version: placement_affinity(self._store.view(), task, version),
-            stays=lambda version: stays_with_volumes(self._store.view(), version),
-            tasks=lambda: self._store.view().find(TASKS, "service_id", service.id),
-            served_ports=lambda: previously_served_ports(self._store.view(), service),
-        )
+        symptoms = self._symptoms.get(service.id)
+        if symptoms is None or symptoms.updated_at != service.updated_at:
+            symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at)
+        return stored_context(self._store.view, service, self._clock.now(), self._since, symptoms)
 
     def _tasks(self, service_id: str, slot: SlotId) -> list[Task]:
         return tasks_in_slot(self._store.view(), service_id, slot)

@@ -57,7 +57,7 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     excess = len(used) - context.service.desired_replicas
     if excess <= 0:
         return []
-    volumes = [mount for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME]
+    volumes = [mount for mount in local_mounts(context.service.effective_spec.task) if mount.type is MountType.VOLUME]
     if any(is_per_slot(mount) or context.service.waits_for(mount) for mount in volumes):
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]

@@ -5,17 +5,17 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-from swarmpy.manager.orchestrator.proof import min_uptime_s
-from swarmpy.manager.orchestrator.restart import exited_on_its_own, ready_duration_s, should_restart
+from swarmpy.manager.orchestrator.judge import Finding, find_update_failure, overlap_hint, prepare_grace_s
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free, needs_space
 from swarmpy.model.retries import is_retried
-from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState
+from swarmpy.reasons import Reason
 
 
 class SlotUpdatePhase(enum.Enum):
@@ -28,7 +28,7 @@ class SlotUpdatePhase(enum.Enum):
     but counts toward neither parallelism nor failures.
     SWITCHING: the new task is not ready yet, or is being monitored while the old one still serves.
     DONE: switched and ready.
-    FAILED: a new task exited before it had served for the monitor period, or is broken and the last old task is lost.
+    FAILED: `judge.py` has found a failure, or a new task looks broken and the last old task is lost.
     """
 
     STEADY = 0
@@ -46,7 +46,8 @@ class SlotUpdateStatus:
 
     `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready, and `is_kept` for the one whose
     task waits for the proof. `proves_at` is set while the task of an unproven version works; see `proof.py`.
-    `needs_space` is set if the slot waits for the tasks of other slots to free a full disk.
+    `needs_space` is set if the slot waits for the tasks of other slots to free a full disk. `reason` is that of a
+    failure, and `hint` is advice for it. At `due_at` the slot may fail without any event.
     """
 
     phase: SlotUpdatePhase
@@ -57,24 +58,34 @@ class SlotUpdateStatus:
     is_kept: bool = False
     proves_at: float = 0.0
     needs_space: bool = False
+    reason: Reason = Reason.NONE
+    hint: str = ""
+    due_at: float = math.inf
 
 
 STEADY: Final = SlotUpdateStatus(SlotUpdatePhase.STEADY)
-
-PREPARE_GRACE_S: Final = 3600.0
-"""Extra time for a new task that is being prepared and reports no problem.
-
-Images may be large, and the node times out stalled pulls itself.
-"""
 
 
 def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUpdateStatus | None:
     """Return the update status of a slot, given its tasks oldest first; None for a free slot."""
     if is_free(tasks):
         return None
-    failed = _find_failed_task(context, tasks)
-    if failed is not None:
-        return SlotUpdateStatus(SlotUpdatePhase.FAILED, failed.id, failed.status_at, failed.error or failed.message)
+    is_in_rollout = context.is_in_rollout(tasks[-1])
+    finding = find_update_failure(context, [one for one in tasks if is_in_rollout and _belongs_to_update(context, one)])
+    if (task := finding.task) is not None and finding.state is VerdictState.BAD:
+        hint = overlap_hint(context.service, task, tasks)
+        return SlotUpdateStatus(
+            SlotUpdatePhase.FAILED, task.id, task.status_at, finding.text, reason=finding.reason, hint=hint
+        )
+    status = _progress(context, tasks, finding)
+    if status.phase is not SlotUpdatePhase.SWITCHING:
+        return status
+    hint = overlap_hint(context.service, tasks[-1], tasks) if tasks[-1].state is TaskState.RUNNING else ""
+    return replace(status, hint=hint, due_at=finding.due_at)
+
+
+def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) -> SlotUpdateStatus:
+    """Return the status of a slot in which no failure has been found."""
     wanted_tasks = [task for task in tasks if task.is_wanted and context.disposition(task) is not NodeEffectOnTask.LOST]
     head = wanted_tasks[-1] if wanted_tasks else tasks[-1]
     if context.is_outdated(head):
@@ -91,17 +102,21 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     is_alone = bool(wanted_tasks) and all(map(context.waits_with_its_data, wanted_tasks[:-1]))
     if is_alone and not head.node_id and not _released_node(context, tasks):
         return SlotUpdateStatus(SlotUpdatePhase.WAITING, head.id, context.created_at(head), head.pending_reason)
+    if finding.state is VerdictState.GOOD and len(wanted_tasks) <= 1:
+        return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.created_at)
     if context.proof.is_working(head):
         proves_at = context.proof.proves_at(head)
         if len(wanted_tasks) == 1:
             return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.ready_since, proves_at=proves_at)
         since = max(context.trusted_at(head), proves_at)
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, proves_at=proves_at)
-    if not wanted_tasks:
+    if not wanted_tasks and head is not finding.task:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.status_at)
     if before and _was_lost_while_serving(context, before[-1]) and context.proof.prolongs_outage(head):
         note = f"{head.readiness_problem}; the node of the last old task is down"
-        return SlotUpdateStatus(SlotUpdatePhase.FAILED, head.id, head.status_at, note)
+        return SlotUpdateStatus(
+            SlotUpdatePhase.FAILED, head.id, head.status_at, note, reason=Reason.parse(head.status_reason)
+        )
     since = context.created_at(head) if had_node else max(context.created_at(head), min(head.status_at, context.now))
     if head.state >= TaskState.READY:
         since = max(since, min(head.status_at, context.now))
@@ -113,12 +128,6 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
         since += context.stop_timeout_s(task for task in tasks if task.desired_reason)
     is_blocked = len(wanted_tasks) == 1 and needs_space(context, head)
     return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, head.readiness_problem, needs_space=is_blocked)
-
-
-def prepare_grace_s(service: Service, task: Task) -> float:
-    """Return the extra time that a new task gets for its preparation. A deadline set by the user allows none."""
-    is_preparing = task.state is TaskState.PREPARING and not task.not_ready_reason
-    return PREPARE_GRACE_S if is_preparing and not service.spec.release.deadline_s else 0.0
 
 
 def _was_lost_while_serving(context: ServiceContext, task: Task) -> bool:
@@ -137,15 +146,6 @@ def _released_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:
     return last.version >= service.spec_revision or (is_retried(last, service) and not context.is_outdated(last))
 
 
-def _find_failed_task(context: ServiceContext, tasks: Sequence[Task]) -> Task | None:
-    """Return the first task of this update that exited on its own within the monitor period."""
-    if not context.is_in_rollout(tasks[-1]):
-        return None
-    return next(
-        (task for task in tasks if _belongs_to_update(context, task) and _failed_in_monitor_period(context, task)), None
-    )
-
-
 def _belongs_to_update(context: ServiceContext, task: Task) -> bool:
     """Return whether a task belongs to the current update, that is, it was written after the update was requested.
 
@@ -154,19 +154,6 @@ def _belongs_to_update(context: ServiceContext, task: Task) -> bool:
     service = context.service
     is_since = task.created_at >= service.updated_at and task.version >= service.spec_revision
     return is_since and task.spec_version == service.spec_version
-
-
-def _failed_in_monitor_period(context: ServiceContext, task: Task) -> bool:
-    """Return whether a task failed within the monitor period.
-
-    A successful exit that needs no restart is not a failure.
-    """
-    spec = context.service.spec
-    if not exited_on_its_own(task):
-        return False
-    if task.state is TaskState.COMPLETE and not should_restart(task.state, spec.restart.condition):
-        return False
-    return not task.ready_since or ready_duration_s(task) <= min_uptime_s(context.service)
 
 
 def _predecessors(context: ServiceContext, tasks: Sequence[Task], head: Task) -> list[Task]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -25,6 +26,7 @@ from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import desired_node_ids
+from swarmpy.reasons import Reason
 
 SlotTasksLookup = Callable[[SlotId], Sequence[Task]]
 """Returns the tasks of a slot, oldest first."""
@@ -44,6 +46,7 @@ class ServiceReconcileStep:
     is_over: bool = False
     follows: bool = False
     release: ReleaseStatus | None = None
+    failure: Reason = Reason.NONE
 
 
 NO_STEP: Final = ServiceReconcileStep()
@@ -86,9 +89,10 @@ class UpdateProgressTracker:
         self._held.add(place)
         lanes = split_slot(context.service, tasks)
         if context.stage.is_gated:
-            self._canaries.put(context, place, plan.preview(lanes.canaries))
+            _wake(plan, self._canaries.put(context, place, plan.preview(lanes.canaries)))
             return
         status = slot_update_status(context, plan.preview(lanes.main))
+        _wake(plan, math.inf if status is None else status.due_at)
         if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, lanes.main)):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(place, status, context.now)
@@ -104,7 +108,13 @@ class UpdateProgressTracker:
             plan = plan_release(context, self.rollout, self._canaries)
         groups = chain(self._switch(context, plan.switch, get_tasks), self._resize_canaries(context, plan, get_tasks))
         return ServiceReconcileStep(
-            groups, plan.status, wake_at=plan.wake_at, is_over=plan.is_over, follows=True, release=plan.release
+            groups,
+            plan.status,
+            wake_at=plan.wake_at,
+            is_over=plan.is_over,
+            follows=True,
+            release=plan.release,
+            failure=plan.failure,
         )
 
     def _plan_members(self, context: ServiceContext, members: MemberGuard) -> UpdatePlan:
@@ -139,6 +149,11 @@ class UpdateProgressTracker:
             lanes = split_slot(context.service, get_tasks(slot))
             stops = (StopTask(task.id, "fewer canaries are needed") for task in lanes.canaries if task.is_wanted)
             yield lanes.to_actions(slot, SlotPlan(list(stops)))
+
+
+def _wake(plan: SlotPlan, at: float) -> None:
+    if at < math.inf:
+        plan.wake(at)
 
 
 def _is_unproven(status: SlotUpdateStatus, tasks: Sequence[Task]) -> bool:

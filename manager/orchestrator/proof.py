@@ -8,7 +8,7 @@ are updated start-first to a version that crashes 7 s after its start:
      0    old, new starts    old
      1    new is ready       old, new starts     the old task of slot 1 stops, as it is not the last one
      2    new                old, new is ready   the old task is kept until 10, when slot 1 would prove the version
-     7    new has crashed    old, new            the update fails, and the old task has never stopped
+     7    new has crashed    old, new            after a retry, the update fails; the old task never stopped
 
 With one replica and stop-first, no new task can run while the old one does, so there is nothing to wait for.
 """
@@ -16,13 +16,17 @@ With one replica and stop-first, no new task can run while the old one does, so 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from functools import cached_property
 from typing import Final
 
 from swarmpy.manager.orchestrator.restart import exited_on_its_own, ready_duration_s
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
+from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.place import SlotId
+from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.run_once import has_finished_a_batch
 from swarmpy.model.service import Service
 from swarmpy.model.spec import UpdateConfig
 from swarmpy.model.states import FailureAction, TaskState
@@ -35,16 +39,15 @@ DEFAULT_UPTIME_S: Final = 10.0
 A server can open its port before it loads the application, and fail there after more than the default period.
 """
 
+EARLY_S: Final = 60.0
+"""A task that was ready for longer has not failed to start."""
+
+_RETRY_UPTIME_S: Final = 5.0
+_LIFETIME_FACTOR: Final = 1.5
 _REPORT_WAIT_S: Final = 5.0
 """How long a new leader gives the nodes to report, before it trusts the stored status of a new task."""
 _FAILURES: Final = (TaskState.FAILED, TaskState.REJECTED)
 _DEFAULT_MONITOR_S: Final = UpdateConfig().monitor_s
-
-
-def min_uptime_s(service: Service) -> float:
-    """Return how long a task of an update must run. An earlier exit fails the update."""
-    monitor_s = active_policy(service).monitor_s
-    return DEFAULT_UPTIME_S if monitor_s == _DEFAULT_MONITOR_S and is_trying_new_version(service) else monitor_s
 
 
 class VersionProof:
@@ -57,6 +60,7 @@ class VersionProof:
         *,
         since: float,
         tasks: Callable[[], Iterable[Task]],
+        slot_tasks: Callable[[SlotId], Sequence[Task]],
         is_old: Callable[[Task], bool],
         is_previous: Callable[[Task], bool],
         is_leaving: Callable[[Task], bool],
@@ -67,6 +71,7 @@ class VersionProof:
             now: wall-clock seconds.
             since: when this leader began. Until the nodes have reported to it, a task that has crashed can look ready.
             tasks: returns the service's tasks, except those on nodes that are down.
+            slot_tasks: returns the tasks of a slot, oldest first.
             is_old: returns whether a task has another template than the current version.
             is_previous: returns whether it has that of the last version whose update completed.
             is_leaving: returns whether it has to leave its node, so that it cannot be kept.
@@ -74,18 +79,56 @@ class VersionProof:
         """
         self._service, self._now, self._since = service, now, since
         self._tasks, self._is_old, self._get_served_ports = tasks, is_old, served_ports
-        self._is_previous, self._is_leaving = is_previous, is_leaving
+        self._is_previous, self._is_leaving, self._slot_tasks = is_previous, is_leaving, slot_tasks
         self._is_needed = is_trying_new_version(service)
 
     @cached_property
-    def _served_ports(self) -> Set[TargetPort]:
+    def served_ports(self) -> Set[TargetPort]:
         return self._get_served_ports()
+
+    @cached_property
+    def is_lenient(self) -> bool:
+        """Whether the update has the safe defaults and no monitor period of its own, so that one exit is retried."""
+        spec = self._service.spec
+        is_default = self._service.has_safe_defaults and spec.omitted is not None
+        return self._is_needed and is_default and spec.update.monitor_s == _DEFAULT_MONITOR_S
+
+    @cached_property
+    def _monitor_s(self) -> float:
+        return active_policy(self._service).monitor_s
+
+    def last_exit(self, task: Task) -> Task | None:
+        """Return the task whose exit has caused this one to be started, if the history still has it."""
+        earlier = reversed(self._slot_tasks(task.place)) if task.restarts else ()
+        same = (one for one in earlier if one.created_at < task.created_at and one.spec_version == task.spec_version)
+        return next(filter(exited_on_its_own, same), None)
+
+    def min_uptime_s(self, task: Task) -> float:
+        """Return how long a task must stay up. After a crash, that is clearly longer than the crashed task did."""
+        service, uptime_s = self._service, self._monitor_s
+        if self._is_needed and uptime_s == _DEFAULT_MONITOR_S:
+            uptime_s = DEFAULT_UPTIME_S
+        elif service.stack and service.created_at == service.updated_at:
+            uptime_s = first_monitor_s(service.spec)
+        last = self.last_exit(task) if task.restarts and (self.is_lenient or not is_update_open(service)) else None
+        if last is None or last.state is not TaskState.FAILED or ready_duration_s(last) > EARLY_S:
+            return uptime_s
+        return max(uptime_s, _RETRY_UPTIME_S + _LIFETIME_FACTOR * ready_duration_s(last))
+
+    def stays_up_at(self, task: Task) -> float:
+        """Return the wall-clock time at which a ready task will have stayed up for long enough."""
+        monitor_s = self._monitor_s
+        return max(
+            self._end(task, task.ready_since, monitor_s),
+            self._end(task, task.ready_since if task.restarts else task.status_at, self.min_uptime_s(task)),
+            self._since + min(monitor_s, _REPORT_WAIT_S) if task.created_at < self._since <= self._now else 0.0,
+        )
 
     def lost_ports(self, task: Task) -> list[TargetPort]:
         """Return the ports that the previous version served, and on which this new task does not listen."""
         if not task.closed_ports or not self._is_needed or self._is_old(task):
             return []
-        return [port for port in task.closed_ports if port in self._served_ports]
+        return [port for port in task.closed_ports if port in self.served_ports]
 
     def is_working(self, task: Task) -> bool:
         """Return whether a task is ready, and can replace one of the previous version."""
@@ -93,14 +136,7 @@ class VersionProof:
 
     def proves_at(self, task: Task) -> float:
         """Return the wall-clock time at which a working task proves its version; 0 if that needs no proof."""
-        if not self._is_needed:
-            return 0.0
-        monitor_s = active_policy(self._service).monitor_s
-        return max(
-            self._end(task, task.ready_since, monitor_s),
-            self._end(task, task.status_at, min_uptime_s(self._service)),
-            self._since + min(monitor_s, _REPORT_WAIT_S) if task.created_at < self._since <= self._now else 0.0,
-        )
+        return self.stays_up_at(task) if self._is_needed else 0.0
 
     def keeps(self, old: Task) -> bool:
         """Return whether this is the old task that is to serve until the new version is proven."""
@@ -120,10 +156,14 @@ class VersionProof:
         # A task that becomes ready from now on needs at least the monitor period.
         return min(self.proven_at, self._now + max(policy.monitor_s, 1.0))
 
-    def prolongs_outage(self, task: Task) -> bool:
-        """Return whether a new task looks broken, and not just slow, while a rollback could end an outage."""
+    def looks_broken(self, task: Task) -> bool:
+        """Return whether a new task fails its HTTP probe or listens on a wrong port, and so is not just slow."""
         is_on_wrong_port = task.status_reason == Reason.LISTENS_ELSEWHERE and bool(self.lost_ports(task))
-        if not self._is_needed or not (is_on_wrong_port or task.status_reason == Reason.SMOKE_TEST_FAILED):
+        return is_on_wrong_port or (task.status_reason == Reason.SMOKE_TEST_FAILED and not task.ready)
+
+    def prolongs_outage(self, task: Task) -> bool:
+        """Return whether a new task looks broken, while a rollback could end an outage."""
+        if not self._is_needed or not self.looks_broken(task):
             return False
         rolls_back = active_policy(self._service).failure_action is FailureAction.ROLLBACK
         return rolls_back and not self._last_old_task_id and self.proven_at == math.inf
@@ -144,6 +184,8 @@ class VersionProof:
         """When the version is proven if its tasks keep running: any past time if it is, or infinity if none works."""
         earliest = math.inf
         for task in self._tasks():
+            if self.is_lenient and has_finished_a_batch(self._service, task) and not self._is_old(task):
+                return min(task.status_at, self._now)
             if self.is_working(task) and not self._is_old(task):
                 earliest = min(earliest, self.proves_at(task))
                 if earliest <= self._now:

@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from functools import cached_property
 
 from swarmpy.clock import JUMP_THRESHOLD_S
+from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.proof import VersionProof
+from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
+from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
+from swarmpy.manager.policy.served_ports import previously_served_ports
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, prefers_start_first, trusted_at
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, has_affinity
+from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.mounts import is_single_replica, writable_mounts
 from swarmpy.model.node import Node
+from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_canary, is_update_open, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
-from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.spec import Placement, TaskSpec
 from swarmpy.model.states import Availability, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
@@ -49,6 +57,9 @@ class ServiceContext:
         stays: Callable[[ServiceVersion], bool] = has_affinity,
         tasks: Callable[[], Iterable[Task]] = tuple,
         served_ports: Callable[[], Set[TargetPort]] = frozenset,
+        slot_tasks: Callable[[SlotId], Sequence[Task]] = lambda place: (),
+        peers: Callable[[], Iterable[tuple[Service, Collection[Task]]]] = tuple,
+        symptoms: SymptomLog | None = None,
     ) -> None:
         """
         Args:
@@ -62,14 +73,18 @@ class ServiceContext:
             stays: returns whether the tasks of a version stay with their volumes while their node reboots.
             tasks: returns all tasks of the service.
             served_ports: returns the ports that the version before the current update listened on.
+            slot_tasks: returns the tasks of a slot, oldest first.
+            peers: returns the other services of its stack, each with its tasks.
+            symptoms: what this leader has seen of the service; by default, nothing.
         """
         self.service = service
         self.stage = release_stage(service)
         self._is_gated = self.stage.is_gated
         self.now = now
-        self._since = since
-        self.node = node
-        self.nodes = nodes
+        self.since = since
+        self.node, self.nodes = node, nodes
+        self.tasks, self._peers = tasks, peers
+        self.symptoms = symptoms or SymptomLog(service.updated_at, is_backdated=True)
         self._network_needs = network_needs
         self._version = version
         self._affinity, self._stays = affinity, stays
@@ -82,11 +97,19 @@ class ServiceContext:
             now,
             since=since,
             tasks=lambda: (task for task in tasks() if not self.is_on_down_node(task)),
+            slot_tasks=slot_tasks,
             is_old=lambda task: self.has_other_template(task.spec_version),
             is_previous=lambda task: self._has_previous_template(task.spec_version),
             is_leaving=self.is_leaving,
             served_ports=served_ports,
         )
+
+    @cached_property
+    def excused_until(self) -> float:
+        """The latest wall-clock time at which a dependency is known to have been restarting; 0 if none was."""
+        times = (restarting_until(peer, tasks, self.now) for peer, tasks in self._peers())
+        self.symptoms.excused_until = max([self.symptoms.excused_until, *times])
+        return self.symptoms.excused_until
 
     @property
     def is_paused(self) -> bool:
@@ -131,7 +154,7 @@ class ServiceContext:
     def stage_end(self, duration_s: float) -> float:
         """Return the wall-clock time at which the release's stage has lasted this long, under whichever leaders."""
         since = self.service.release.since
-        return (since if since <= self.now + JUMP_THRESHOLD_S else self._since) + duration_s
+        return (since if since <= self.now + JUMP_THRESHOLD_S else self.since) + duration_s
 
     def disposition(self, task: Task) -> NodeEffectOnTask:
         if not task.node_id:
@@ -312,6 +335,24 @@ class ServiceContext:
         version = self._version(task.spec_version)
         return bool(writable_mounts(service.spec.task if version is None else version.task))
 
+    def must_not_overlap(self, task: Task) -> bool:
+        """Return whether a task that leaves its node must stop before its replacement starts.
+
+        With the safe defaults, that holds if the user has chosen stop-first, and for a service that may be a scheduler:
+        a single replica that has no ports and has never listened.
+        """
+        spec = self.service.spec
+        if self.is_exclusive(task):
+            return True
+        if (
+            not self.service.has_safe_defaults
+            or spec.omitted is None
+            or spec.update.order is not UpdateOrder.STOP_FIRST
+        ):
+            return False
+        has_clients = bool(spec.routes or spec.endpoint.ports) or task.has_listened
+        return not spec.omitted.update_order or (is_single_replica(spec) and not has_clients)
+
     def is_on_available_node(self, task: Task) -> bool:
         """Return whether the task has or had a node that accepts new tasks."""
         node = self.node(task.node_id) if task.node_id else None
@@ -335,7 +376,7 @@ class ServiceContext:
         is_plausible = (
             started_at <= self.now + JUMP_THRESHOLD_S
         )  # tolerance: tasks created together get slightly increasing times
-        return max(started_at if is_plausible else 0.0, self._since) + duration_s
+        return max(started_at if is_plausible else 0.0, self.since) + duration_s
 
     def is_stopping(self, task: Task) -> bool:
         """Return whether a task was asked to stop but may still be running."""
@@ -350,6 +391,33 @@ class ServiceContext:
         versions = (self._version(task.spec_version) for task in tasks)
         containers = (version.task.container for version in versions if version is not None)
         return max((each.drain_timeout_s + each.stop_grace_period_s for each in containers), default=0.0)
+
+
+def stored_context(
+    view: Callable[[], StoreView], service: Service, now: float, since: float = 0.0, symptoms: SymptomLog | None = None
+) -> ServiceContext:
+    """Return a service's context in the store. Each lookup takes a fresh view, which is not valid across an await."""
+
+    def peers() -> Iterable[tuple[Service, Collection[Task]]]:
+        others = view().find(SERVICES, "stack", service.stack) if service.stack else ()
+        return [(one, view().find(TASKS, "service_id", one.id)) for one in others if one.id != service.id]
+
+    return ServiceContext(
+        service,
+        node=lambda node_id: view().get(NODES, node_id),
+        version=lambda number: view().get(SERVICE_VERSIONS, version_id(service.id, number)),
+        now=now,
+        since=since,
+        nodes=lambda: view().all(NODES),
+        network_needs=lambda: required_capabilities_by_network(view()),
+        affinity=lambda task, version: placement_affinity(view(), task, version),
+        stays=lambda version: stays_with_volumes(view(), version),
+        tasks=lambda: view().find(TASKS, "service_id", service.id),
+        served_ports=lambda: previously_served_ports(view(), service),
+        slot_tasks=lambda place: tasks_in_slot(view(), service.id, place),
+        peers=peers,
+        symptoms=symptoms,
+    )
 
 
 def _accepts_tasks(node: Node) -> bool:

@@ -10,10 +10,10 @@ two orders of a handover differ only in that moment. With the desired states of 
                                                       A has stopped           SHUTDOWN  RUNNING
 
 READY means "prepare, but do not start". So even stop-first keeps A serving while the image is pulled, and an image that
-does not exist costs no outage. A drain uses start-first whatever the update policy says, unless the task needs
-exclusive access to its data. Start-first falls back to stop-first if B waits for a port or a GPU that A holds, and,
-unless the user chose it, if no node has capacity for both. In either order, the last task of the old version stops only
-when the new one has proved itself (`proof.py`).
+does not exist costs no outage. A drain uses start-first, unless the task needs exclusive access to its data or
+must not run twice (`ServiceContext.must_not_overlap`). Start-first falls back to stop-first if B waits for a port or a
+GPU that A holds, and, unless the user chose it, if no node has capacity for both. In either order, the last task of the
+old version stops only when the new one has proved itself (`proof.py`).
 
 Nothing records which row of this table a slot is in. `plan_slot` reads that from the tasks, in creation order, and
 returns only the next actions. A handover can thus be interrupted anywhere. If B crashes, its successor becomes the head
@@ -41,6 +41,7 @@ from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, p
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
 from swarmpy.model.retries import is_retried
+from swarmpy.model.run_once import restart_policy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
@@ -233,13 +234,17 @@ def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
 def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task | None = None) -> bool:
     """Return whether the `older` tasks must stop before their replacement, `head` if it exists, starts.
 
-    That holds for tasks that need exclusive access to their data. It holds for the others in stop-first updates, unless
-    their node is being drained.
+    That holds for tasks that need exclusive access to their data. It holds for the others in stop-first updates, and
+    on a node that is being drained if they must not run twice.
     """
-    if any(map(context.is_exclusive, older)):
+    if any(context.is_exclusive(task) or _leaves_stop_first(context, task) for task in older):
         return True
     is_fallback = head is not None and has_fallen_back(context.service, head)
     return any(_is_replaced_in_place(context, task) and (is_fallback or context.is_stop_first(task)) for task in older)
+
+
+def _leaves_stop_first(context: ServiceContext, task: Task) -> bool:
+    return context.is_leaving(task) and context.must_not_overlap(task)
 
 
 def _is_blocked_by(context: ServiceContext, head: Task, task: Task) -> bool:
@@ -303,7 +308,7 @@ def _plan_successor(
     head = wanted_tasks[-1] if wanted_tasks else None
     if head is newest:
         leaving = context.disposition(head) is NodeEffectOnTask.LEAVING
-        return plan_replacement(context, tasks, waits=context.is_exclusive(head)) if leaving else None
+        return plan_replacement(context, tasks, waits=context.must_not_overlap(head)) if leaving else None
     if head is None and is_retried(newest, context.service) and not context.is_outdated(newest):
         return replace(plan_replacement(context, tasks, waits=True), restarts=0, attempts=0, attempts_since=0.0)
     outdated = head is not None and context.is_outdated(head)
@@ -313,7 +318,7 @@ def _plan_successor(
     needed = (head is None or leaving) and newest.desired_state is not TaskState.REMOVE
     if not needed or _must_not_rerun(context, newest):
         return None
-    return plan_replacement(context, tasks, waits=head is None or context.is_exclusive(head))
+    return plan_replacement(context, tasks, waits=head is None or context.must_not_overlap(head))
 
 
 def _must_not_rerun(context: ServiceContext, task: Task) -> bool:
@@ -338,7 +343,7 @@ def _plan_restart(
         plan.wake(hold_until)
         return None
     plan.stop(newest, "")
-    decision = plan_restart(newest, context.service.spec.restart, context.now) if needed else None
+    decision = plan_restart(newest, restart_policy(context.service, newest), context.now) if needed else None
     if decision is None:
         if head is not None and context.disposition(head) is NodeEffectOnTask.LEAVING:
             plan.stop(head, context.eviction_reason(head))

@@ -46,6 +46,7 @@ from swarmpy.model.release_status import ReleaseAction, ReleaseStage, ReleaseSta
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.states import FailureAction, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
 
 MAX_UNPROMOTED_VERSIONS: Final = 10
 """How many abandoned versions are remembered. The canaries of earlier ones have long been stopped."""
@@ -114,10 +115,10 @@ def _plan_interruption(context: ServiceContext) -> UpdatePlan | None:
     service, release, status = context.service, context.service.release, context.service.update_status
     action = requested_action(service) if is_update_open(service) else ReleaseAction.NONE
     if action is ReleaseAction.ABORT:
-        return _roll_back(context, "aborted by request")
+        return _roll_back(context, "aborted by request", Reason.NONE)
     is_judged = context.stage is not ReleaseStage.NONE and service.spec.release.has_limits and not status.completed_at
     if is_judged and service.analysis is not None and service.analysis_verdict is AnalysisVerdict.FAILED:
-        return _roll_back(context, service.analysis.message)
+        return _roll_back(context, service.analysis.message, Reason.ANALYSIS_FAILED)
     if action is ReleaseAction.PAUSE:
         state, name = (
             (UpdateState.ROLLBACK_PAUSED, "rollback") if is_rollback(service) else (UpdateState.PAUSED, "update")
@@ -139,7 +140,7 @@ def _plan_hook(context: ServiceContext) -> UpdatePlan:
     if service.spec.release.before_update is None or service.hook_state is HookState.SUCCEEDED:
         return _enter(context, service.release, _stage_after_hook(service, service.release))
     if service.hook_run is not None and service.hook_state is HookState.FAILED:
-        return _roll_back(context, service.hook_run.message)
+        return _roll_back(context, service.hook_run.message, Reason.HOOK_FAILED)
     return UpdatePlan(status=_in_progress(service), is_over=True)
 
 
@@ -151,7 +152,8 @@ def _plan_canaries(context: ServiceContext, canaries: CanarySlots) -> UpdatePlan
     if failure := canaries.failure(service, context.now):
         # A failed canary is never promoted, so the action `continue` pauses too.
         rolls_back = service.update_policy.failure_action is FailureAction.ROLLBACK
-        return _roll_back(context, failure) if rolls_back else _pause(service, failure)
+        reason = Reason.CANARY_FAILED
+        return _roll_back(context, failure, reason) if rolls_back else _pause(service, failure, reason)
     start, stop = canaries.resize(service)
     if start or stop or not canaries.are_ready:
         # Also when canaries are added or replaced later: no promotion happens until they are ready.
@@ -239,21 +241,21 @@ def _release_after(context: ServiceContext, status: UpdateStatus) -> ReleaseStat
     return None
 
 
-def _roll_back(context: ServiceContext, reason: str) -> UpdatePlan:
+def _roll_back(context: ServiceContext, reason: str, failure: Reason) -> UpdatePlan:
     """Restore the stable spec, or pause if there is none."""
     service = context.service
     is_new = context.stage is not ReleaseStage.NONE and not service.release.stable_version
     if is_new or not context.previous_version:
-        return _pause(service, reason)
+        return _pause(service, reason, failure)
     message = f"update rolled back: {reason}"
     status = UpdateStatus(state=UpdateState.ROLLBACK_STARTED, started_at=service.updated_at, message=message)
     release = None if context.stage is ReleaseStage.NONE else replace(service.release, rollback_reason=reason)
-    return UpdatePlan(status=status, release=release, is_over=True)
+    return UpdatePlan(status=status, release=release, is_over=True, failure=failure)
 
 
-def _pause(service: Service, reason: str) -> UpdatePlan:
+def _pause(service: Service, reason: str, failure: Reason) -> UpdatePlan:
     status = UpdateStatus(state=UpdateState.PAUSED, started_at=service.updated_at, message=f"update paused: {reason}")
-    return UpdatePlan(status=status, is_over=True)
+    return UpdatePlan(status=status, is_over=True, failure=failure)
 
 
 def _in_progress(service: Service) -> UpdateStatus:

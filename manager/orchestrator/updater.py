@@ -14,7 +14,7 @@ scale or a lost node in the middle needs no special case. Here are three replica
     32    DONE       DONE       DONE       wake at 37, when the last task has been monitored
     37    DONE       DONE       DONE       completed
 
-Had the new task of slot 2 exited within its monitor period, or missed the deadline, one of three slots would have
+Had the new task of slot 2 been judged bad (`judge.py`), or missed the deadline, one of three slots would have
 failed. If that is above the policy's failure ratio, the plan pauses the update or asks for a rollback, which is this
 same procedure with the previous spec and the rollback policy.
 
@@ -53,6 +53,7 @@ from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.states import FailureAction, TaskState, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +61,8 @@ class UpdatePlan:
     """The next step of a rolling update.
 
     It has the slots to update now, any new status, the wall-clock time of the next check, and whether the update is
-    done. A release may also change its own status, and start or stop canaries in some slots.
+    done. A release may also change its own status, and start or stop canaries in some slots. `failure` is set if the
+    status pauses the update or rolls it back because the version is bad.
     """
 
     switch: tuple[SlotId, ...] = ()
@@ -70,6 +72,7 @@ class UpdatePlan:
     release: ReleaseStatus | None = None
     start_canaries: tuple[SlotId, ...] = ()
     stop_canaries: tuple[SlotId, ...] = ()
+    failure: Reason = Reason.NONE
 
 
 def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> UpdatePlan:
@@ -95,14 +98,14 @@ def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> Up
     overdue = _overdue_slots(service, rollout, now)
     if is_current and stored.completed_at and not outdated:
         return _wait_for_nodes(service, rollout, overdue, now)
-    pause = _reason_to_pause(service, rollout, overdue)
-    if pause:
+    reason, pause = _reason_to_pause(service, rollout, overdue)
+    if reason:
         if active_policy(service).failure_action is FailureAction.ROLLBACK and not service.moves:
             state = UpdateState.ROLLBACK_STARTED
         else:
             state = UpdateState.ROLLBACK_PAUSED if is_rollback(service) else UpdateState.PAUSED
         paused = with_note(msgspec.structs.replace(status, state=state, message=pause), status.note)
-        return UpdatePlan(status=paused, is_over=True)
+        return UpdatePlan(status=paused, is_over=True, failure=Reason.NONE if service.moves else reason)
     if outdated or rollout.slots(SlotUpdatePhase.SWITCHING) - overdue:
         switch, wake_at = _next_slots(service, rollout, overdue, now)
         return UpdatePlan(switch, None if status == stored else status, wake_at)
@@ -154,15 +157,15 @@ def _overdue_slots(service: Service, rollout: RollingUpdateSlots, now: float) ->
     return {slot for slot in rollout.slots(SlotUpdatePhase.SWITCHING) if rollout.since(slot) + deadline_s <= now}
 
 
-def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set[SlotId]) -> str:
-    """Return why the update is to pause, or to be rolled back; or an empty string."""
+def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set[SlotId]) -> tuple[Reason, str]:
+    """Return why the update is to pause, or to be rolled back, and the message; NONE if it continues."""
     config = active_policy(service)
     failed = rollout.slots(SlotUpdatePhase.FAILED)
     failures = len(failed) + len(overdue)
     if not failures or config.failure_action is FailureAction.CONTINUE:
-        return ""
+        return Reason.NONE, ""
     if failures / rollout.total <= config.max_failure_ratio:
-        return ""
+        return Reason.NONE, ""
     # A rebalance has no spec to roll back to; tasks that have not moved yet stay where they are.
     rolls_back = config.failure_action is FailureAction.ROLLBACK and not service.moves
     summary = f"{_operation_name(service)} {'rolled back' if rolls_back else 'paused'}"
@@ -172,7 +175,8 @@ def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set
     else:
         first = rollout.status(min(overdue))
         text = f"{summary}: task {first.task_id} was not ready within {format_deadline(service)}"
-    return f"{text}: {first.note}" if first.note else text
+    text = f"{text}: {first.note}" if first.note else text
+    return first.reason or Reason.NOT_READY_IN_TIME, f"{text}; {first.hint}" if first.hint else text
 
 
 def _next_slots(

@@ -16,6 +16,9 @@ from swarmpy.model.task import Task
 WHOLE_SERVICE: Final = SlotId()
 """Sentinel for timers that belong to the service's update rather than to one slot."""
 
+VERDICT: Final = SlotId(iteration=-1)
+"""Sentinel for the timer of the service's verdict."""
+
 SlotKey = tuple[str, SlotId]
 
 
@@ -25,7 +28,8 @@ class WorkQueue:
     Every task change is relevant in `waiting` (slots with a handover in progress) and `updating` (services being
     updated). `global_services` holds the global services and `global_jobs` the global jobs. Services in `rebalancing`
     are being rebalanced and are reconciled in full whenever a node changes. Those in `awaiting_members` are reconciled
-    on every change of their tasks, since any member may be the one that they wait for.
+    on every change of their tasks, since any member may be the one that they wait for. Those in `judging` are
+    judged again on every change of their tasks, and those in `suspects` have a task that has failed.
     """
 
     def __init__(self) -> None:
@@ -37,6 +41,8 @@ class WorkQueue:
         self.global_jobs: set[str] = set()
         self.rebalancing: set[str] = set()
         self.awaiting_members: set[str] = set()
+        self.judging: set[str] = set()
+        self.suspects: set[str] = set()
         self.timers = ReconcileTimers()
 
     def __bool__(self) -> bool:
@@ -92,6 +98,13 @@ class WorkQueue:
         awaited = service_id in self.updating or (service_id in self.waiting and task.place in self.waiting[service_id])
         if awaited or service_id in self.awaiting_members or _vacates_slot(before, after):
             self.slots[service_id].add(task.place)
+        elif service_id in self.judging:
+            self.slots.setdefault(service_id, set())
+        if after is not None and (
+            after.half_initialized or (_vacates_slot(before, after) and not after.desired_reason)
+        ):
+            self.suspects.add(service_id)
+            self.slots.setdefault(service_id, set())
 
     def task_on_changed_node(self, task: Task) -> None:
         if task.state <= TaskState.RUNNING:
@@ -110,13 +123,16 @@ class WorkQueue:
         """Drop the state kept for a removed service."""
         self.waiting.pop(service_id, None)
         self.updating.discard(service_id)
+        self.judging.discard(service_id)
+        self.suspects.discard(service_id)
         self.timers.set((service_id, WHOLE_SERVICE), None)
+        self.timers.set((service_id, VERDICT), None)
 
     def queue_expired(self, now: float) -> None:
         """Queue the work whose timers have expired at wall-clock time `now`."""
         for service_id, slot in self.timers.pop_expired(now):
             slots = self.slots[service_id]
-            if slot != WHOLE_SERVICE:
+            if slot not in (WHOLE_SERVICE, VERDICT):
                 slots.add(slot)
 
 

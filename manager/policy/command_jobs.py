@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from swarmpy.model.image_volumes import for_one_replica
 from swarmpy.model.service import Service
 from swarmpy.model.spec import EndpointSpec, Healthcheck, Mount, Placement, RestartPolicy, ServiceMode, ServiceSpec
 from swarmpy.model.states import EndpointMode, ModeKind, RestartCondition, Runtime
@@ -20,7 +21,7 @@ def command_job(
     Args:
         slot: the replica whose per-slot volumes the job mounts; 0 leaves that to the job's own slot.
     """
-    task = service.spec.task
+    task = for_one_replica(service.effective_spec.task, slot) if service.image_volumes else service.spec.task
     container = replace(
         task.container,
         command=task.container.command if task.runtime is Runtime.CONTAINER else (),  # the entrypoint

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from hashlib import sha256
 from itertools import pairwise, takewhile
 from typing import Final
 
 import msgspec
 
 from swarmpy.manager.policy.update_policy import PAUSED
-from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS
+from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
@@ -18,13 +19,15 @@ from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
 from swarmpy.model.hook import HookState
 from swarmpy.model.live_settings import apply_live_change
-from swarmpy.model.release_progress import describe_release, is_rolling_out
+from swarmpy.model.release_progress import describe_release, is_rolling_out, is_update_open
 from swarmpy.model.service import Service, SourceRevision, VersionOrigin, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RunState
 from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.verdict import VerdictState
 
 _MAX_MESSAGE_LENGTH: Final = 500
+_ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 _RUN_OUTCOMES: Final = {
     RunState.ACTIVE: VersionOutcome.IN_PROGRESS,
     RunState.COMPLETE: VersionOutcome.COMPLETED,
@@ -42,15 +45,28 @@ def spec_size_bytes(spec: ServiceSpec) -> int:
     return len(msgspec.msgpack.encode(spec))
 
 
+def spec_digest(spec: ServiceSpec) -> bytes:
+    """Return a digest of a spec that scaling and restarts do not change."""
+    mode, task = msgspec.structs.replace(spec.mode, replicas=0), msgspec.structs.replace(spec.task, force_update=0)
+    return sha256(_ENCODER.encode(msgspec.structs.replace(spec, mode=mode, task=task))).digest()
+
+
+def kept_versions(view: StoreView, service: Service) -> list[HistoryEntry]:
+    """Return a service's current version and its earlier ones, newest first."""
+    return [current_entry(view, service), *earlier_versions(view, service.id)]
+
+
 def earlier_versions(view: StoreView, service_id: str) -> list[HistoryEntry]:
     """Return a service's archived versions, newest first."""
     return sorted(view.find(SERVICE_HISTORY, "service_id", service_id), key=lambda entry: entry.number, reverse=True)
 
 
 def kept_specs(view: StoreView) -> Iterator[ServiceSpec]:
-    """Yield the specs in all services' history and in deploy records, whose images and data must be kept."""
+    """Yield the specs in all services' history and in deploys, whose images and data must be kept."""
     yield from (entry.spec for entry in view.all(SERVICE_HISTORY))
     yield from (record.before for record in view.all(DEPLOY_RECORDS) if record.before is not None)
+    for staged in view.all(STAGED_SERVICES):
+        yield from filter(None, (staged.before, staged.desired and staged.desired.spec))
 
 
 def current_entry(view: StoreView, service: Service) -> HistoryEntry:
@@ -71,6 +87,7 @@ def current_entry(view: StoreView, service: Service) -> HistoryEntry:
         message=message[:_MAX_MESSAGE_LENGTH],
         pull_auth=template.pull_auth,
         source=origin.source,
+        verdict=service.current_verdict,
     )
 
 
@@ -109,6 +126,16 @@ def spec_to_restore(view: StoreView, service: Service, entry: HistoryEntry) -> S
         for before, after in pairwise((spec, *takewhile(lambda one: one.task == entry.spec.task, later))):
             spec = apply_live_change(before, after, spec)
     return spec
+
+
+def with_current_scale(spec: ServiceSpec, service: Service) -> ServiceSpec:
+    """Return an earlier spec with the service's present replica count and autoscaling, which follow today's load."""
+    current = service.spec
+    if current.mode.kind.is_job:  # a different counter would start a scheduled job at once
+        return msgspec.structs.replace(
+            spec, task=msgspec.structs.replace(spec.task, force_update=current.task.force_update)
+        )
+    return msgspec.structs.replace(spec, mode=current.mode, autoscaling=current.autoscaling)
 
 
 def unscaled(old: ServiceSpec, new: ServiceSpec) -> ServiceSpec:
@@ -155,6 +182,9 @@ def _outcome(service: Service) -> tuple[VersionOutcome, str]:
     status = service.update_status
     if service.hook_run is not None and service.hook_state is HookState.FAILED:
         return VersionOutcome.FAILED, service.hook_run.message
+    verdict = service.current_verdict
+    if verdict is not None and verdict.state is VerdictState.BAD and not is_update_open(service):
+        return VersionOutcome.FAILED, verdict.message
     if status.completed_at or service.moves:  # a rebalance reuses the status of a completed update
         return VersionOutcome.COMPLETED, ""
     if status.state in PAUSED:

@@ -1,77 +1,107 @@
-"""The probation of an update's first new task, during which it gets no traffic. Pure.
+"""The probation and the smoke test of a version's first task, during which it gets no traffic. Pure.
 
 An open port does not show that a program without a check works. gunicorn accepts connections before it has loaded the
-application, and drops them if that fails. Django loads its views for the first request, and answers a typo in them
-with status 500. So the task must stay up for a few seconds and, with safe defaults, pass a smoke test.
-
-That costs nothing while older tasks serve, and is not repeated once a task of the new version is ready.
+application, and drops them if that fails. So the task must stay up for a few seconds, which costs nothing while older
+tasks serve. Django loads its views for the first request, and answers a typo in them with status 500. So with safe
+defaults the task must also pass a smoke test. Neither is repeated once a task of the version is ready.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.port_moves import aliases_by_version
 from swarmpy.manager.policy.update_policy import is_trying_new_version
-from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.commit import Commit
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import AppProtocol, PortHistory, PublishMode, SmokeTest, TargetPort, Transport
+from swarmpy.model.endpoints import PortHistory, PublishMode, SmokeTest, TargetPort, Transport
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.route import TlsMode
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
-from swarmpy.model.urls import NON_HTTP_PORTS
+from swarmpy.model.urls import NON_HTTP_PORTS, is_web_port
 
 MAX_PROBATION_S: Final = 5.0
+_NO_MONITORING_S: Final = 0.001
+"""The shortest monitor period of a stack file, in which 0 selects the default."""
 _MAX_TASKS: Final = 500
 """In a larger service one bad task gets few requests, and a scan of all tasks for each new one would be slow."""
 
 
 def with_probation(view: StoreView, service: Service, task: Task, history: PortHistory) -> PortHistory:
     """Return a task's port history with the terms of its probation, if it has one."""
-    if not is_trying_new_version(service) or task.spec_version != service.spec_version:
+    is_first = service.spec_version == 1 and not (service.verdict and service.verdict.is_proven)
+    if not (is_first or is_trying_new_version(service)) or task.spec_version != service.spec_version:
         return history
     if view.count(TASKS, "service_id", service.id) > _MAX_TASKS:
         return history
-    serving = [one for one in view.find(TASKS, "service_id", service.id) if one.is_endpoint]
-    if not serving or any(one.spec_version == task.spec_version for one in serving):
+    tasks = list(view.find(TASKS, "service_id", service.id))
+    if any(one.ready_since if is_first else one.is_endpoint for one in tasks if one.spec_version == task.spec_version):
         return history
-    reference = max(serving, key=lambda one: (not one.serves_no_port, one.place))  # it is replaced last
-    probation_s = min(service.spec.update.monitor_s, MAX_PROBATION_S)
-    return replace(history, probation_s=probation_s, smoke_test=_smoke_test(view, service, reference))
+    serving = (one for one in tasks if one.is_endpoint)
+    reference = max(serving, key=lambda one: (not one.serves_no_port, one.place), default=None)  # it is replaced last
+    probation_s = min(service.spec.update.monitor_s, MAX_PROBATION_S) if reference else 0.0
+    return replace(history, probation_s=probation_s, smoke_test=_smoke_test(view, service, tasks, reference))
 
 
-def _smoke_test(view: StoreView, service: Service, reference: Task) -> SmokeTest | None:
+def excused_tasks(view: StoreView, commit: Commit) -> Iterator[Task]:
+    """Yield the tasks whose smoke test only warns since this commit. A change of that setting replaces no task."""
+    for change in commit.changes_to(SERVICES):
+        if change.before and change.after and _only_warns(change.after.spec) and not _only_warns(change.before.spec):
+            yield from (one for one in view.find(TASKS, "service_id", change.id) if one.is_wanted and not one.ready)
+
+
+def _only_warns(spec: ServiceSpec) -> bool:
+    return spec.update.monitor_s <= _NO_MONITORING_S
+
+
+def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], reference: Task | None) -> SmokeTest | None:
     """Return the request to compare with `reference`, unless the user has said how to judge the service's updates."""
-    spec, node = service.spec, view.get(NODES, reference.node_id)
-    is_default = service.update_policy.failure_action is not spec.update.failure_action
-    test = _first_entry_point(spec)
-    if not is_default or spec.release.has_limits or spec.release.has_canary or test is None or node is None:
+    spec = service.effective_spec
+    is_judged_by_traffic = service.spec_version > 1 and spec.release.has_limits
+    is_default = service.has_safe_defaults and spec.omitted is not None and not spec.mode.kind.is_job
+    test = _first_entry_point(spec) if is_default and not is_judged_by_traffic else None
+    if test is None:
         return None
-    target = TargetPort(test.port)
+    newest_first = sorted(tasks, key=lambda one: one.created_at, reverse=True)
+    statuses = (
+        one.http_status if one.ready_since and one.spec_version != service.spec_version else one.previous_http_status
+        for one in newest_first
+    )
+    test = replace(test, previous_status=next(filter(None, statuses), 0), only_warns=_only_warns(spec))
+    if reference is None:
+        return test
+    target, node = TargetPort(test.port), view.get(NODES, reference.node_id)
     own = aliases_by_version(view, service).get(reference.spec_version, {}).get(target, target)
     port = next((port for port in reference.host_ports if port.target_port == own), None)
-    if port is None:
-        return None
+    if port is None or node is None:
+        return test
     return replace(test, reference_address=port.reached_at(node.data_addr), reference_port=port.port)
 
 
 def _first_entry_point(spec: ServiceSpec) -> SmokeTest | None:
     """Return a request that a client could send. Ports that expect TLS or a PROXY header are left alone.
 
-    So are the ports of other well-known protocols: Redis logs an HTTP request as an attack.
+    So are those that may belong to a database or a broker: Redis logs an HTTP request as an attack.
     """
     has_header = {port.target for port in spec.endpoint.ports if port.proxy_protocol}
     skipped = has_header | {route.port for route in spec.routes if route.backend_tls}
-    tests = [
-        SmokeTest(route.port, route.host.replace("*", "www"), "/" if route.strip_prefix else route.path)
-        for route in spec.routes
-    ]
-    tests += (
-        SmokeTest(port.target)
-        for port in spec.endpoint.ports
-        if port.publish and port.mode is PublishMode.INGRESS and port.transport is Transport.TCP
-        if port.app_protocol is AppProtocol.HTTP or port.target not in NON_HTTP_PORTS
-    )
+    tests = []
+    for route in spec.routes:
+        path, prefix = ("/", route.path.rstrip("/")) if route.strip_prefix else (route.path, "")
+        scheme = "http" if route.tls is TlsMode.OFF else "https"
+        tests.append(
+            SmokeTest(route.port, route.host.replace("*", "www"), path, scheme=scheme, prefix=prefix, is_http=True)
+        )
+    ports = [port for port in spec.endpoint.ports if port.transport is Transport.TCP]
+    ingress = [port for port in ports if port.publish and port.mode is PublishMode.INGRESS]
+    tests += (SmokeTest(port.target, is_http=True) for port in ingress if is_web_port(port))
+    if not writable_mounts(spec.task):
+        tests += (SmokeTest(port.target) for port in ingress if port.target not in NON_HTTP_PORTS)
+    tests += (SmokeTest(port.target) for port in ports if is_web_port(port))  # as behind the user's own proxy
     return next((test for test in tests if test.port not in skipped), None)

@@ -47,6 +47,15 @@ def acknowledge_data(service: str) -> Remedy:
     return Remedy(("service", "acknowledge", service), description, gives_up_data=True)
 
 
+def acknowledge_files(service: str) -> Remedy:
+    description = "accept that each task starts without these files"
+    return Remedy(("service", "acknowledge", service), description, gives_up_data=True)
+
+
+def accept_half_initialized(service: str) -> Remedy:
+    return Remedy(("service", "acknowledge", service), "accept the data as it is")
+
+
 def release_replica(replica: str) -> Remedy:
     return Remedy(("service", "abandon-data", replica), f"start {replica} without its data", gives_up_data=True)
 
@@ -63,6 +72,10 @@ def adopt_volumes(view: StoreView, volumes: Iterable[str], node: Node, *, is_new
 
 def cancel_transfer(transfer: VolumeTransfer) -> Remedy:
     return Remedy(("volume", "cancel", transfer.volumes[0]), f"cancel the {transfer.kind}")
+
+
+def cancel_deploy(operation_id: str) -> Remedy:
+    return Remedy(("operation", "cancel", operation_id), "stop the deploy, and undo its changes")
 
 
 def run_backup(status: BackupStatus, work: BackupWork = BackupWork.BACKUP) -> Remedy:

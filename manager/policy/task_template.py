@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.model.image_volumes import without_image_volumes
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.template import target_ports, task_template
@@ -18,7 +19,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 def find_matching_version(spec: ServiceSpec, versions: Iterable[ServiceVersion]) -> ServiceVersion | None:
     """Return the newest service version with the same task template and ports as `spec`, if any."""
     wanted = (spec.task, target_ports(spec))
-    found = (version for version in versions if (version.task, version.ports) == wanted)
+    found = (version for version in versions if (without_image_volumes(version.task), version.ports) == wanted)
     return max(found, key=lambda version: version.number, default=None)
 
 
@@ -32,7 +33,11 @@ def find_rollback_version(service: Service, versions: Collection[ServiceVersion]
     if spec is None:
         return None
     ports = set(target_ports(spec))
-    earlier = (version for version in versions if version.task == spec.task and version.number < service.spec_version)
+    earlier = (
+        version
+        for version in versions
+        if without_image_volumes(version.task) == spec.task and version.number < service.spec_version
+    )
     return find_matching_version(spec, versions) or min(
         earlier, key=lambda version: (len(ports.symmetric_difference(version.ports)), -version.number), default=None
     )

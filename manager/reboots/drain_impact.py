@@ -14,6 +14,7 @@ from swarmpy.manager.volumes.companions import has_room, party
 from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.colocation import available_nodes
+from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.members import has_members
 from swarmpy.model.mounts import local_mounts, writable_mounts
 from swarmpy.model.node import DrainImpact, Node
@@ -62,7 +63,7 @@ def describe_interruption(view: StoreView, node: Node, service: Service, tasks: 
     Args:
         verb: what the node does during a temporary drain, such as "reboots". Empty for an ordinary drain.
     """
-    name, spec = service.name, service.spec
+    name, spec = service.name, with_image_volumes(service.spec, service.image_volumes)
     if spec.restart.condition is RestartCondition.NONE:
         return f"{name} will stop on node {node.name}, and its restart condition does not let it start again"
     if spec.mode.kind.is_global and not verb:

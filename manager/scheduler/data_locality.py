@@ -18,8 +18,8 @@ from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.mounts import is_single_replica
 from swarmpy.model.service import ServiceVersion
-from swarmpy.model.shared_volumes import shareable_mounts
-from swarmpy.model.states import Availability, NodeState, TaskState
+from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL, listed_in, shareable_mounts
+from swarmpy.model.states import Availability, MountType, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.reasons import Reason
@@ -80,6 +80,19 @@ def nodes_with_unclaimed_data(
     unclaimed = (name for name in shareable_mounts(version.task) if not claims_by(view, "volume", name))
     counts = Counter(node_id for name in unclaimed for node_id in nodes_with_volume(name))
     return {node_id for node_id, count in counts.items() if count == max(counts.values())}
+
+
+def start_nodes(view: StoreView, version: ServiceVersion) -> frozenset[str]:
+    """Return the nodes that a deploy has advised for a service outside any volume group.
+
+    They have its bind mounts, or its Compose project. Several replicas without a bind mount are spread as usual.
+    """
+    is_advised = START_NODES_LABEL in version.labels and GROUP_LABEL not in version.labels
+    service = view.get(SERVICES, version.service_id) if is_advised else None
+    if service is None or service.spec.mode.kind.is_global:
+        return frozenset()
+    has_binds = any(mount.type is MountType.BIND for mount in version.task.container.mounts)
+    return listed_in(service.spec, START_NODES_LABEL) if has_binds or is_single_replica(service.spec) else frozenset()
 
 
 def predecessor_is_stopping(node_set: NodeSet, requirements: NodeRequirements) -> bool:

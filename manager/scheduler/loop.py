@@ -15,9 +15,15 @@ from swarmpy.clock import Clock
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.pending_reasons import PendingReason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
+from swarmpy.manager.policy.restore_points import holding_deploys, holds_tasks, is_held
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, has_fallen_back
 from swarmpy.manager.scheduler.colocation import GroupPlacer
-from swarmpy.manager.scheduler.data_locality import nodes_with_unclaimed_data, place_near_data, predecessor_is_stopping
+from swarmpy.manager.scheduler.data_locality import (
+    nodes_with_unclaimed_data,
+    place_near_data,
+    predecessor_is_stopping,
+    start_nodes,
+)
 from swarmpy.manager.scheduler.explain import explain_nodes
 from swarmpy.manager.scheduler.filters import NodeRequirements, accepts_tasks
 from swarmpy.manager.scheduler.moves import plan_rebalance
@@ -38,6 +44,7 @@ from swarmpy.manager.store.tables import (
     NODES,
     SERVICE_VERSIONS,
     SERVICES,
+    STACK_DEPLOYS,
     TASKS,
     VOLUME_CLAIMS,
     VOLUME_TRANSFERS,
@@ -112,7 +119,7 @@ class Scheduler:
     async def run(self) -> None:
         """Schedule until cancelled."""
         tables = (CLUSTERS, NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS)
-        await keep_watching("scheduler", self._store, self._follow, *tables)
+        await keep_watching("scheduler", self._store, self._follow, *tables, STACK_DEPLOYS)
 
     async def _follow(self, watch: Watch) -> None:
         self._resync()
@@ -185,6 +192,10 @@ class Scheduler:
                 self._node_set.set_node(node_change.after)
             self._capacity_freed |= _may_unblock_tasks(node_change)
         for version_change in commit.changes_to(SERVICE_VERSIONS):
+            if version_change.before and version_change.after and version_change.id in self._requirements:
+                self._requirements[version_change.id] = replace(
+                    self._requirements[version_change.id], version=version_change.after
+                )
             if version_change.after is None:
                 self._requirements.pop(version_change.id, None)
                 self._versions_with_affinity.discard(version_change.id)
@@ -196,6 +207,8 @@ class Scheduler:
         # Nor does a transfer that has ended, or ended its hold.
         transfers = (change.before for change in commit.changes_to(VOLUME_TRANSFERS) if change.before is not None)
         self._capacity_freed |= any(transfer.holds_tasks or transfer.stopped for transfer in transfers)
+        deploys = (change.before for change in commit.changes_to(STACK_DEPLOYS) if change.before)
+        self._capacity_freed |= any(holds_tasks(deploy) for deploy in deploys)
         # Nor does capacity that a paused update will not free.
         services = (change.after for change in commit.changes_to(SERVICES) if change.after is not None)
         self._capacity_freed |= any(service.update_status.state in PAUSED for service in services)
@@ -306,6 +319,7 @@ class Scheduler:
             return PlacementResult({}, {reason: [task.id for task in tasks]})
         view, together = self._store.view(), PlacementResult({})
         preferred = nodes_with_unclaimed_data(view, requirements.version, self._nodes_with_volume)
+        preferred = preferred or set(start_nodes(view, requirements.version))
         if sharers is None and not any(affinity.claims for affinity in affinities.values()):
             if holders := {
                 node_id: self._node_set.nodes[node_id] for node_id in preferred & self._node_set.nodes.keys()
@@ -447,7 +461,7 @@ class Scheduler:
             for task_id in task_ids
             if self._reason_differs(task_id, reason, exact=exact)
         ]
-        changes = [_assign_tasks(dict(batch), warnings) for batch in _chunks(chosen)]
+        changes = [_assign_tasks(requirements.version, dict(batch), warnings) for batch in _chunks(chosen)]
         changes += [_store_pending_reasons(dict(batch)) for batch in _chunks(waiting)]
         skipped: list[str] = []
         for start in range(0, len(changes), MAX_CONCURRENT_WRITES):
@@ -490,17 +504,21 @@ def _may_unblock_tasks(change: RowChange[Node]) -> bool:
     return (before.state, before.spec, before.description) != (after.state, after.spec, after.description)
 
 
-def _assign_tasks(nodes: Mapping[str, str], warnings: Mapping[str, str]) -> Callable[[Transaction], list[str]]:
+def _assign_tasks(
+    version: ServiceVersion, nodes: Mapping[str, str], warnings: Mapping[str, str]
+) -> Callable[[Transaction], list[str]]:
     """Return a transaction function that assigns the tasks and returns the ids of those it had to skip."""
 
     def change(tx: Transaction) -> list[str]:
-        skipped, transfers = [], holding_transfers(tx)
+        if (stored := tx.get(SERVICE_VERSIONS, version.id)) is not None and stored.task != version.task:
+            return list(nodes)  # it has got image volumes since the nodes were chosen
+        skipped, transfers, deploys = [], holding_transfers(tx), holding_deploys(tx)
         for task_id, node_id in nodes.items():
             task, node = tx.get(TASKS, task_id), tx.get(NODES, node_id)
             if task is None or not is_waiting(task) or node is None or not accepts_tasks(node):
                 skipped.append(task_id)
                 continue
-            if held_by(tx, transfers, task):  # since the node was chosen
+            if held_by(tx, transfers, task) or is_held(deploys, task):  # since the node was chosen
                 skipped.append(task_id)
                 continue
             assigned = msgspec.structs.replace(

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from swarmpy.manager.policy.pending_reasons import PendingReason
+from swarmpy.manager.policy.restore_points import holding_deploys, is_held
 from swarmpy.manager.scheduler.filters import NodeRequirements
 from swarmpy.manager.scheduler.nodes import NodeSet
 from swarmpy.manager.scheduler.placement import PlacementResult, place_tasks
@@ -48,11 +49,14 @@ def place_after_transfers(
 
 
 def held_tasks(view: StoreView, tasks: Iterable[Task]) -> dict[PendingReason, list[str]]:
-    """Return the ids of the tasks that must wait because a transfer is replacing the data of one of their volumes."""
+    """Return the ids of the tasks that must wait because a transfer is replacing data that they may use."""
     held: dict[PendingReason, list[str]] = {}
-    transfers = holding_transfers(view)
-    for task in tasks if transfers else ():
-        if transfer := held_by(view, transfers, task):
+    transfers, deploys = holding_transfers(view), holding_deploys(view)
+    for task in tasks if transfers or deploys else ():
+        if is_held(deploys, task):
+            message = "waits for the rollback of its stack with the data: see `swarmpy operation ls`"
+            held.setdefault(PendingReason(message, (Reason.WAITING_FOR_VOLUME,)), []).append(task.id)
+        elif transfer := held_by(view, transfers, task):
             held.setdefault(_held_reason(transfer), []).append(task.id)
     return held
 

@@ -26,6 +26,7 @@ transactions. Their clients retry with the same request id, which returns the fi
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar, cast
@@ -163,12 +164,21 @@ class Store:
         Raises:
             SwarmError: as `update`. Some items may have been written.
         """
+        remaining = deque(items)
+        if remaining:
+            await self.update_until_done(partial(_write_until_full, remaining, write))
+
+    async def update_until_done(self, change: Callable[[Transaction], bool]) -> None:
+        """Run `change` in one transaction after another until it returns True, and return once all are applied.
+
+        No other write can interleave. Raises like `update_each`.
+        """
         in_flight: list[PendingTransaction | None] = []
-        done = 0
-        while done < len(items):
+        is_done = False
+        while not is_done:
             self._check_open()
             tail = self._queue.tail
-            done, pending = self._transact(partial(_write_until_full, items, done, write), "")
+            is_done, pending = self._transact(change, "")
             in_flight.append(pending or tail)
         for waiting in in_flight:
             if waiting is not None:
@@ -308,10 +318,8 @@ class Store:
         self._overlay.reset(self._state)
 
 
-def _write_until_full(items: Sequence[T], start: int, write: Callable[[Transaction, T], None], tx: Transaction) -> int:
-    """Write items from `start` until the transaction is full; return the index of the first unwritten item."""
-    for position in range(start, len(items)):
-        if tx.is_full:
-            return position
-        write(tx, items[position])
-    return len(items)
+def _write_until_full(remaining: deque[T], write: Callable[[Transaction, T], None], tx: Transaction) -> bool:
+    """Take and write items until the transaction is full; return whether none remain."""
+    while remaining and not tx.is_full:
+        write(tx, remaining.popleft())
+    return not remaining

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from swarmpy.model import features
 from swarmpy.model.access import Role, Token, TokenUse, User
+from swarmpy.model.adoption import Adoption
 from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.audit import AuditLogHead, AuditRecord
@@ -22,6 +23,7 @@ from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.certificate import Certificate, DnsZone, IssuerKey
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
+from swarmpy.model.deploy_run import StagedService
 from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.history import DeployRecord, HistoryEntry
 from swarmpy.model.join_token import LimitedJoinToken
@@ -226,7 +228,7 @@ VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
         _by("service"),
         _by("node_id"),
     ),
-    shared_texts=("service", "source", "node_id", "node_name"),
+    shared_texts=("service", "source", "node_id", "node_name", "image"),
 )
 ALERT_RECEIVERS: Final[Table[AlertReceiver]] = Table(
     12, "alert_receivers", "alert receiver", AlertReceiver, Scope.ADMIN, features.ALERTS, (_by_name(),)
@@ -333,3 +335,15 @@ STACK_DEPLOYS: Final[Table[StackDeploy]] = Table(
     is_derived=True,
 )
 DNS_ZONES: Final[Table[DnsZone]] = Table(32, "dns_zones", "DNS zone", DnsZone, Scope.ADMIN, features.ACME_DNS)
+STAGED_SERVICES: Final[Table[StagedService]] = Table(
+    33,
+    "staged_services",
+    "staged service",
+    StagedService,
+    Scope.ADMIN,
+    features.LEADER_DEPLOYS,
+    (_by("deploy_id"),),
+    owner=StackOwner(attrgetter("stack"), Role.DEPLOYER),
+    is_derived=True,
+)
+ADOPTIONS: Final[Table[Adoption]] = Table(34, "adoptions", "adoption", Adoption, Scope.ADMIN, features.ADOPTIONS)

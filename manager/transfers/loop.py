@@ -109,7 +109,7 @@ class TransferRunner:
             {version.id: version for task, version in users if task.is_wanted and not task.iteration}.values()
         )
         prepare = partial(self._nodes.prepare, transfer, versions)
-        while True:
+        while not transfer.is_staged:  # its rollback may have stopped the services by now
             await self._wait(transfer, plan.turn_wait)
             try:
                 await self._stage(transfer, prepare, versions)
@@ -117,6 +117,8 @@ class TransferRunner:
             except _TransferError:
                 if not plan.turn_wait(self._store.view(), transfer):  # or another operation may have restarted a node
                     raise
+        if transfer.deploy_id and await self._write(transfer, lambda _, stored: replace(stored, is_staged=True)):
+            return
         while True:
             await self._wait(transfer, lambda view, one: plan.stop_wait(view, one, self._clock.now()))
             await self._require(prepare)  # the copy may have taken hours

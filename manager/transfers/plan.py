@@ -25,7 +25,8 @@ from msgspec.structs import replace
 
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.policy.restore_points import holding_deploys, is_held
+from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import claims
@@ -52,6 +53,10 @@ def abort_reason(view: StoreView, transfer: VolumeTransfer) -> str:
         return "it was canceled"
     if (node := view.get(NODES, transfer.node_id)) is None:
         return f"node {transfer.node_name} was removed"
+    if transfer.deploy_id and transfer.step is not TransferStep.SWAPPING:
+        rollback = view.get(STACK_DEPLOYS, transfer.deploy_id)
+        if rollback is None or not rollback.is_active:
+            return "the rollback of its stack has ended"
     if transfer.is_committed or (transfer.step is TransferStep.SWAPPING and transfer.is_in_place):
         return ""
     if node.spec.availability is not Availability.ACTIVE and not transfer.is_in_place:
@@ -75,6 +80,11 @@ def turn_wait(view: StoreView, transfer: VolumeTransfer) -> str:
 def stop_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
     """Return what a transfer waits for before it stops any task; empty if nothing."""
     users = [user for user in claims.affected_users(view, transfer) if not is_away(view, user.task.node_id)]
+    if transfer.deploy_id:
+        rollbacks = [deploy for deploy in holding_deploys(view) if deploy.id == transfer.deploy_id]
+        if not any(deploy.restore and deploy.restore.step is TransferStep.SWAPPING for deploy in rollbacks):
+            return "waits for the rollback of its stack"
+        users = [user for user in users if not is_held(rollbacks, user.task)]
     if transfer.kind is TransferKind.MOVE:
         # The pending job of a `service run` is tied to the old node, and would find no data there.
         pending = (user for user in volume_users(view, transfer.volumes) if not user.task.node_id)

@@ -10,9 +10,10 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
-from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_orphaned
+from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_orphaned, newest_first
 from swarmpy.model import colocation, renames
 from swarmpy.model.helper_services import is_helper
+from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.members import has_members, member_names, missing_members
 from swarmpy.model.mounts import is_kept_by_default, local_mounts, normalize_path
 from swarmpy.model.node import Node
@@ -23,6 +24,7 @@ from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, T
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.model.wishes import explain_placement_mismatch
+from swarmpy.registry.reference import is_from_tag
 
 MAX_WARNINGS: Final = 50
 _MAX_OTHER_STACKS: Final = 3
@@ -52,7 +54,7 @@ class ReplicaData:
 
 def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
     """Yield the existing data that the replicas of a spec would return to. The spec need not be stored."""
-    service = _named(view, spec.name)
+    service, spec = _named(view, spec.name), with_known_volumes(view, spec)
     service_id = "" if service is None else service.id
     version = ServiceVersion(id="", service_id=service_id, number=0, name=spec.name, task=spec.task, labels=spec.labels)
     if spec.mode.kind.is_global or not has_affinity(version):
@@ -67,6 +69,25 @@ def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
                 yield ReplicaData(f"{spec.name}.{slot}", claim, claim in binding, affinity)
 
 
+def data_image(view: StoreView, spec: ServiceSpec, prefix: str = "") -> str:
+    """Return the image of a new service's tag that last ran on the data which it would find; empty if none did.
+
+    All claims under its name count, since the spec does not show the volumes that its image declares.
+
+    Args:
+        prefix: only the data of services whose names start with it counts.
+    """
+    claims = [*claims_by(view, "service", spec.name.casefold()), *(data.claim for data in replica_data(view, spec))]
+    images = (one.image for one in newest_first(claims) if one.has_data and one.service.startswith(prefix.casefold()))
+    return next((image for image in images if is_from_tag(image, spec.task.container.image)), "")
+
+
+def with_known_volumes(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Return a spec with the image volumes that it would inherit from the stored service."""
+    service = _named(view, spec.name)
+    return spec if service is None else with_image_volumes(spec, service.image_volumes)
+
+
 def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[str]:
     """Describe the data on nodes that the constraints of `spec` allow and those of `confined` do not."""
 
@@ -77,7 +98,7 @@ def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) ->
     if spec.task.placement == confined.task.placement:
         return []
     found = [data.claim.location for data in replica_data(view, spec) if is_ruled_out(data.claim.node_id)]
-    service, mounts = _named(view, spec.name), local_mounts(spec.task)
+    service, mounts = _named(view, spec.name), local_mounts(with_known_volumes(view, spec).task)
     has_opted_out = spec.task.placement.volume_affinity is VolumeAffinity.NONE
     if service is not None and spec.mode.kind is ModeKind.GLOBAL and mounts and not has_opted_out:
         tasks = view.find(TASKS, "service_id", service.id)
@@ -97,11 +118,11 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
         if service is not None and group is not None:
             warnings += _group_warnings(view, service, group)
     if before is None or before.update.order is not spec.update.order:
-        warnings += _second_writer_warnings(spec)
+        warnings += _second_writer_warnings(with_known_volumes(view, spec))
     if before is None:
         warnings += _renamed_stack_warnings(view, spec)
     elif before.task != spec.task:
-        warnings += _mount_warnings(view, spec, before)
+        warnings += _mount_warnings(view, with_known_volumes(view, spec), with_known_volumes(view, before))
         warnings += _target_warnings(view, spec, before)
         if service is not None and spec.update.parallelism and (missing := _missing_members(view, service)):
             warnings.append(f"the update stops no other member until {member_names(spec.name, missing)} is ready")
@@ -136,7 +157,9 @@ def node_warnings(
             warnings += (data.consequence(verb) for data in here)
             warnings += _follower_warnings(view, service, node, verb) if service.id in running and not here else ()
         if service.spec.mode.kind is ModeKind.GLOBAL and service.id in running:
-            volumes = (mount.source for mount in local_mounts(service.spec.task) if mount.type is MountType.VOLUME)
+            volumes = (
+                mount.source for mount in local_mounts(service.effective_spec.task) if mount.type is MountType.VOLUME
+            )
             warnings += (f"{service.name} will stop on node {node.name}, which has volume {one}" for one in volumes)
         if changed is None:
             left = (claim for claim in data_left_behind(view, service.name) if claim.node_id == node.id)

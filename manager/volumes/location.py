@@ -12,8 +12,10 @@ from typing import Final, Literal, TypeAlias
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
 from swarmpy.model.hook import hook_job_name, owner_name
+from swarmpy.model.image_volumes import replica_source
 from swarmpy.model.mounts import is_per_task, local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
@@ -124,6 +126,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
     if version is None or node is None:
         return
     service = owner_name(version.name).casefold()
+    image = version.task.container.image if cluster_level(view) >= features.DATA_IMAGES else ""
     for source in mounts_by_source(version, task, node):
         yield VolumeClaim(
             id=claim_id(service, task.slot, node.id, source),
@@ -135,6 +138,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
             task_id=task.id,
             used_at=task.created_at,
             hostname=task.hostname,
+            image=image,
         )
 
 
@@ -164,11 +168,12 @@ def _of_successors(claims: Sequence[VolumeClaim], others: Sequence[VolumeClaim])
 def mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
     """Return the local mounts that a task would have on a node, by their source with placeholders filled in."""
     mounts = (mount for mount in local_mounts(version.task) if not is_per_task(mount))
-    return {source: mount for mount in mounts if (source := expand_source(mount.source, version, task, node))}
+    return {source: mount for mount in mounts if (source := expand_source(mount, version, task, node))}
 
 
-def expand_source(source: str, version: ServiceVersion, task: Task, node: Node) -> str:
+def expand_source(mount: Mount, version: ServiceVersion, task: Task, node: Node) -> str:
     """Return a mount's source with its placeholders filled in; empty if the template is invalid or too costly."""
+    source = replica_source(mount, task.slot)
     if "{{" not in source:
         return source
     values = placeholder_values(

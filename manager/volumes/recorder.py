@@ -157,9 +157,12 @@ class VolumeClaimRecorder:
         moves: list[tuple[str, DataLeftBehind]] = []
         left: list[VolumeClaim] = []
         displaced: list[VolumeClaim] = []
+        without_image: list[VolumeClaim] = []
         tasks = (task for task_id in task_ids if (task := view.get(TASKS, task_id)) is not None)
         for task in sorted(tasks, key=lambda task: task.created_at):
-            new = [claim for claim in implied_claims(view, task) if transitions.is_unrecorded(view, claim)]
+            implied = list(implied_claims(view, task))
+            new = [claim for claim in implied if transitions.is_unrecorded(view, claim)]
+            without_image += (claim for claim in implied if transitions.lacks_image(view, claim))
             claims += (self._with_copy(view, claim) for claim in new)
             if new and task.volume_warning and (lacking := _lacking_data(view, task, new[0].service)):
                 left += map(self._with_volume_state, lacking)
@@ -170,6 +173,7 @@ class VolumeClaimRecorder:
         if cluster_level(view) >= features.DATA_LEFT_BEHIND:
             await self._store.update_each(left, transitions.leave_behind)
         await self._store.update_each(claims, transitions.record)
+        await self._store.update_each(without_image, transitions.record_image)
         for service_id, move in moves:  # one transaction each, so that each is an event
             _log.warning("data_left_behind", service=service_id, **msgspec.structs.asdict(move))
             await self._store.update(partial(_report, service_id, move))

@@ -19,6 +19,7 @@ from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned
 from swarmpy.manager.volumes.reports import with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claims_on, current_claims, volume_users
 from swarmpy.model import features
+from swarmpy.model.adoption import Adoption
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
@@ -36,6 +37,17 @@ def record(tx: Transaction, claim: VolumeClaim) -> None:
     """Store that a task has run, which clears the flags that were set for the slot's previous task."""
     if is_unrecorded(tx, claim):
         _put(tx, claim)
+
+
+def lacks_image(view: StoreView, claim: VolumeClaim) -> bool:
+    """Return whether a task's claim was stored before the swarm could record its image."""
+    stored = view.get(VOLUME_CLAIMS, claim.id)
+    return stored is not None and stored.task_id == claim.task_id and stored.image != claim.image
+
+
+def record_image(tx: Transaction, claim: VolumeClaim) -> None:
+    if (stored := tx.get(VOLUME_CLAIMS, claim.id)) is not None and lacks_image(tx, claim):
+        _put(tx, replace(stored, image=claim.image))
 
 
 def apply_reports(reports: Mapping[str, VolumeReport], tx: Transaction, claim: VolumeClaim) -> None:
@@ -136,7 +148,24 @@ def repoint(
         copy, new = volumes[old.source], _pinned(old.owner, old.source, node.id, node.name)
         known = replace(copy, is_empty=False) if can_store_copy and copy.is_known else None
         used_at = _after_assigned_tasks(old, users)
-        _put(tx, replace(new, used_at=used_at, copy=known, hostname=claimed_hostname(tx, named.get(_key(old), old))))
+        origin = named.get(_key(old), old)
+        _put(tx, replace(new, used_at=used_at, copy=known, hostname=claimed_hostname(tx, origin), image=origin.image))
+
+
+def take_over(tx: Transaction, adoption: Adoption, node: Node, copies: Mapping[str, VolumeCopy]) -> None:
+    """Send a Compose project's future replicas to the copies of their data, under the host names that they had."""
+    give_up_volumes(tx, adoption.volumes)
+    for replica in adoption.replicas:
+        for volume in replica.volumes:
+            claim = _pinned((replica.service.casefold(), replica.slot), volume, node.id, node.name)
+            copy = replace(copies[volume], is_empty=False)
+            _put(tx, replace(claim, copy=copy, hostname=replica.hostname, image=replica.image))
+
+
+def give_up_volumes(tx: Transaction, volumes: Collection[str]) -> None:
+    for claim in claims_on(tx, volumes):
+        if claim.has_data:
+            _put(tx, replace(claim, is_superseded=True, is_pinned=False))
 
 
 def restore_hostname(tx: Transaction, volume: str, node_id: str, hostname: str) -> None:

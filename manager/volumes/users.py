@@ -10,6 +10,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_orphaned, newest_claims, with_implied
 from swarmpy.model.hook import owner_name
+from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion
@@ -40,7 +41,7 @@ def mounted_volumes(version: ServiceVersion, task: Task, node: Node) -> dict[str
     """Return the mounts of named volumes that a task would have on a node, read-only ones too, by volume name."""
     mounts = (mount for mount in version.task.container.mounts if mount.type is MountType.VOLUME and mount.source)
     by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # of two mounts, the writable one counts
-    return {expand_source(mount.source, version, task, node): mount for mount in by_writability}
+    return {expand_source(mount, version, task, node): mount for mount in by_writability}
 
 
 def claimed_mount(view: StoreView, claim: VolumeClaim) -> Mount | None:
@@ -49,7 +50,7 @@ def claimed_mount(view: StoreView, claim: VolumeClaim) -> Mount | None:
     for service in view.find(SERVICES, "name", claim.service):
         task = next_task(service, claim.slot)
         if (version := view.get(SERVICE_VERSIONS, task.service_version_id)) is not None:
-            mounts = {expand_source(one.source, version, task, node): one for one in writable_mounts(version.task)}
+            mounts = {expand_source(one, version, task, node): one for one in writable_mounts(version.task)}
             return mounts.get(claim.source)
     return None
 
@@ -62,7 +63,8 @@ def next_task(service: Service, slot: int) -> Task:
 def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUser]:
     """Yield the stored tasks that mount any of the volumes, on whichever node."""
     for version in view.all(SERVICE_VERSIONS):
-        if not any(mount.source in volumes or "{{" in mount.source for mount in version.task.container.mounts):
+        mounts = version.task.container.mounts
+        if not any(mount.source in volumes or "{{" in mount.source or is_image_volume(mount) for mount in mounts):
             continue
         for task in view.find(TASKS, "service_id", version.service_id):
             if task.spec_version == version.number:

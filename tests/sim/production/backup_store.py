@@ -32,6 +32,7 @@ class BackupStore:
         calls: the name of each call that has begun, and its volume.
         refusals: by call, the error that it raises instead of having an effect.
         keep_s: by volume name, the retention that its last backup was told to apply.
+        pinned: by volume name, the backups that its last backup was told to keep.
         duration_s: how long each call takes.
         hanging: the volumes whose backups hang.
     """
@@ -45,6 +46,7 @@ class BackupStore:
         self.calls: list[tuple[str, str]] = []
         self.refusals: dict[str, SwarmError] = {}
         self.keep_s: dict[str, float] = {}
+        self.pinned: dict[str, list[str]] = {}
         self.duration_s = 1.0
         self.hanging: set[str] = set()
         self.running = self.max_running = 0
@@ -73,7 +75,13 @@ class BackupStore:
         return self._save("", [], started_at, is_stream=True, run="")
 
     async def save_volumes(
-        self, node_id: str, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str, hostname: str
+        self,
+        node_id: str,
+        repositories: Sequence[RepositoryAccess],
+        policy: BackupPolicy,
+        task_id: str,
+        hostname: str,
+        pinned: Sequence[str],
     ) -> list[SavedBackup]:
         is_dump, run = policy.mode is BackupMode.DUMP, f"run-{next(self._numbers)}"
         worker = self._workers[node_id]
@@ -83,6 +91,7 @@ class BackupStore:
         for one in repositories if policy.mode is BackupMode.PAUSE else ():
             worker.pause(one.volume)
         self.keep_s |= {one.volume: policy.keep_s for one in repositories}
+        self.pinned |= {one.volume: list(pinned) for one in repositories}
         self.running += 1
         self.max_running = max(self.max_running, self.running)
         try:

@@ -1,4 +1,4 @@
-"""Injected bugs that the model must find. Each is one that a release has had.
+"""Injected bugs that the model must find. Most are bugs that a release has had.
 
 The product has no hooks for them. Patching a removed or renamed function fails, so they cannot go stale unnoticed.
 """
@@ -10,7 +10,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from swarmpy.manager.api import rollbacks
 from swarmpy.manager.backups import plan as backup_plan
+from swarmpy.manager.deploys import applying
 from swarmpy.manager.operations import arbiter, holds
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots.plan import Turn
@@ -188,5 +190,17 @@ BUGS = {
         needed={"lose_disk"},
         symptom="rule 10: .* is empty",
         seed=2,
+    ),
+    "the leader ends a deploy without waiting for its tasks": Bug(
+        (Patch(applying, "_is_open", always(False)),),
+        needed={"deploy"},
+        symptom="rule 4: the client reports that deploy",
+        seed=3,
+    ),
+    "a stack's rollback skips every service": Bug(
+        (Patch(rollbacks, "_reason_to_skip", always("it already has its earlier spec")),),
+        needed={"deploy", "roll_back_stack"},
+        symptom="rule 4: after ",
+        seed=3,
     ),
 }

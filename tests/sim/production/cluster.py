@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -19,9 +19,11 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.api.backups import BackupsServicer
+from swarmpy.manager.api.deploy_writes import DeployWriter
 from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.api.restores import RestoresServicer
@@ -100,7 +102,9 @@ class SimulatedCluster:
         self.dns, self.orders_certificates = FakeDns(self.clock), False
         self.ca = FakeCa(self.clock, self.dns)
         self._random_bytes, self._request_ids = random_bytes, itertools.count(1)
-        self._api_store = GuardedStore(store, (check_roles, check_changes), (partial(track_deploys, self.clock),))
+        self._api_store = GuardedStore(
+            store, (check_roles, check_changes, check_quotas), (partial(track_deploys, self.clock),)
+        )
         self._servicers: dict[str, object] = {
             "Control": control_servicer(
                 self._api_store, self.clock, self._random_bytes, store, MANAGER, run_dns=self.dns
@@ -115,6 +119,7 @@ class SimulatedCluster:
         self.broken_pairs: list[PingResult] = []
         self.pair_test_s = 0.0
         self._term: list[asyncio.Task] = []
+        self.clients: list[asyncio.Task] = []
 
     async def elect_leader(self) -> None:
         """Replace everything that a leader keeps in memory."""
@@ -157,7 +162,7 @@ class SimulatedCluster:
             MeshConverter(store, self.raft, clock, self._test_pairs),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.reported_copy),
             BackupRunner(store, clock, self.backup_store),
-            DeployTracker(store, clock),
+            DeployTracker(store, clock, DeployWriter(self._api_store, clock, random_bytes)),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
         )
@@ -193,6 +198,10 @@ class SimulatedCluster:
 
     async def _order_reboot(self, node_id: str, boot_id: str) -> str:
         return self.workers[node_id].order_reboot(boot_id)
+
+    def start_client(self, work: Coroutine[object, object, None]) -> None:
+        """Run a user's command in the background, at most until the simulation ends."""
+        self.clients.append(self._group.create_task(work))
 
     async def stop_leader(self) -> None:
         for task in self._term:
@@ -341,4 +350,6 @@ async def simulated_cluster(
             await cluster.wait(1)
             yield cluster
         finally:
+            for client in cluster.clients:
+                client.cancel()
             await cluster.stop_leader()

@@ -46,6 +46,7 @@ class DataObserver(TaskObserver):
         self._follow_transfers()
         self._check_backups()
         self.lineage.count_writes()
+        self._model.waiver.expire(self.cluster)
         for process in self._running():
             for volume in process.volumes if process.version.name not in SHARERS else ():
                 if not is_staging(volume) and (write := self.lineage.on_disk(process.node, volume)):
@@ -85,7 +86,7 @@ class DataObserver(TaskObserver):
     def _check_start_without_data(self, process: Process, volume: str) -> None:
         model, newest = self._model, self.lineage.newest[volume]
         model.gave_up_data = True
-        if newest.is_given_up:
+        if newest.is_given_up or self.lineage.on_disk(process.node, volume) in newest.tolerated_writes:
             return
         if volume not in model.unprotected:
             kind = "stale" if self.lineage.on_disk(process.node, volume) else "empty"
@@ -129,19 +130,20 @@ class DataObserver(TaskObserver):
         for volume, newest in self.lineage.newest.items():
             for point in (one for one in store.points[volume][-1:] if one.id not in self._checked_backups):
                 self._checked_backups.add(point.id)
-                expected = (newest.last_write, self._ticked_writes.get(volume))
+                expected = (newest.last_write, self._ticked_writes.get(volume), *newest.tolerated_writes)
                 if last_write(store.contents[point.id]) not in expected and not newest.is_given_up:
                     self._report(f"rule 13: backup {point.id} lacks the newest data of {volume}")
 
     def _missing_members(self, process: Process) -> list[int]:
         """A restore is a repair, which waits for no member. A node that returns off the mesh was missing itself."""
         is_exempt = process.reason.startswith("stopped for the restore") or process.reason.endswith("not on the mesh")
-        return [] if is_exempt or self._model.is_quorum_waived else super()._missing_members(process)
+        return [] if is_exempt or self._model.is_restoring_state else super()._missing_members(process)
 
     def pausing(self, process: Process) -> None:
         """Members that have stopped or become ready since the backup began do not count."""
         view = self.cluster.store.view()
-        for slot in self._missing_members(process) if process.version.name == QUORUM else ():
+        missing = self._missing_members(process) if process.version.name == QUORUM else ()
+        for slot in sorted(set(missing) - self._model.waiver.members(self.cluster)) if missing else ():
             tasks = view.find(TASKS, "place", f"{process.version.service_id}/{slot}")
             times = [one.created_at for one in tasks] + [
                 view.get(NODES, one.node_id).updated_at for one in tasks if one.node_id

@@ -5,11 +5,16 @@ from __future__ import annotations
 import dataclasses
 from typing import Self
 
+from swarmpy.errors import SwarmError
 from swarmpy.manager.access.caller import Principal
+from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.deploys import DeployResult, StackDeploy
+from swarmpy.model.spec import ServiceSpec
 from swarmpy.rpc.convert import from_proto
 from tests.sim.production.cluster import SimulatedCluster
-from tests.sim.production.model import OPERATOR, STACK
+from tests.sim.production.model import OPERATOR, STACK, Model
+from tests.sim.production.terminal import connect
+from tests.sim.production.worker import TICK_S
 
 
 class Deploy:
@@ -24,13 +29,33 @@ class Deploy:
         await cluster.clock.sleep(0.001)  # no two commands start at the same instant
         return cls(cluster, caller, (await cluster.call_deploys(caller, "GetDeployTicket")).ticket)
 
-    async def begin(self, *services: str, is_partial: bool = False) -> None:
+    async def begin(self, *services: str, is_partial: bool = False, is_staged: bool = False) -> None:
         fields = {"stack": STACK, "ticket": self._ticket, "services": services, "is_partial": is_partial}
-        response = await self._cluster.call_deploys(self._user, "BeginDeploy", **fields)
+        response = await self._cluster.call_deploys(self._user, "BeginDeploy", is_staged=is_staged, **fields)
+        self.begun = from_proto(response.deploy, StackDeploy)
         self.caller = dataclasses.replace(self._user, in_deploy=response.deploy.id)
 
     async def end(self, *, has_failed: bool = False) -> None:
         await self._cluster.call_deploys(self._user, "EndDeploy", id=self.caller.in_deploy, has_failed=has_failed)
+
+
+async def follow(cluster: SimulatedCluster, model: Model, deploy: StackDeploy, spec: ServiceSpec) -> None:
+    """Follow a deploy with the real client. At the moment when it reports success, check what really runs."""
+    deploys = connect(cluster).deploys
+    try:
+        while (deploy := await deploys.follow(deploy)).result is not DeployResult.SUCCEEDED:  # it awaits the user
+            await cluster.clock.sleep(TICK_S)
+            deploy = next((one for one in await history(cluster) if one.id == deploy.id), deploy)
+    except SwarmError as error:
+        model.log.append(f"   deploy {deploy.number} has failed: {error.message}")
+        return
+    service = cluster.service(spec.name)
+    images = [process.image for process in cluster.serving(spec.name)]
+    tasks = cluster.store.view().find(TASKS, "service_id", service.id)
+    unnoticed = [task for task in tasks if task.is_endpoint and not cluster.workers[task.node_id].has_session]
+    model.log.append(f"   {cluster.clock.now():.1f} deploy {deploy.number} has succeeded")
+    if set(images) - {spec.task.container.image} or len(images) + len(unnoticed) < service.desired_replicas:
+        model.violations.append(f"rule 4: the client reports that deploy {deploy.number} is done, but it runs {images}")
 
 
 async def history(cluster: SimulatedCluster) -> list[StackDeploy]:

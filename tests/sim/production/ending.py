@@ -57,7 +57,8 @@ class Remedies(Actor):
         model.log.append(f"-- {self.cluster.clock.now():.1f} {issue.condition}: {remedy.quoted}")
         if remedy.gives_up_data and command[:2] != ("volume", "restore"):
             model.lineage.give_up(self._lost_volumes(issue, remedy))
-        model.is_quorum_waived |= command[:2] == ("service", "proceed")
+        if command == ("service", "proceed", QUORUM):
+            model.waiver.grant(self.cluster)
         model.note_cancel(self.cluster)
         model.waits.clear()
         earlier = {transfer.id for transfer in self.cluster.transfers()}
@@ -90,13 +91,15 @@ class Ending(Remedies):
         self._backups_due_after: float | None = None
 
     async def run(self, check: Callable[[], Awaitable[None]]) -> None:
-        """Heal, wait until all services run, and then back them up. `check` checks the other rules."""
+        """Heal, wait until all services run, back them up, and accept any data left behind. `check` has the rules."""
         await self._heal()
         await self._follow_remedies(check)
         self._backups_due_after = self.cluster.clock.now()
         for name in self.model.backed_up(self.cluster):
             await self._call(ADMIN, "Backups/RunBackups", may_refuse=True, ref=name, work="backup")
         await self._follow_remedies(check)
+        await DataOperations(self.cluster, self.model, self.rng).acknowledge_data()
+        await check()
 
     async def _follow_remedies(self, check: Callable[[], Awaitable[None]]) -> None:
         clock = self.cluster.clock

@@ -25,8 +25,15 @@ _EXEMPTIONS = {
         "Control": "RemoveNode",
         "Restores": "AdoptData",
     },
+    "the simulated nodes have no Docker; test_adopt_compose.py and `make apps PART=adopt` use a real one": {
+        "Adoptions": "SetAdoption",
+        "NodeAdoptions": "InspectProject PullImage SaveImage TakeOver",
+    },
     "the model has no jobs; test_node_data.py runs commands during moves and outages": {"Control": "RunCommand"},
     "the simulation has no rebalancer, which moves only tasks without data": {"Control": "RebalanceService"},
+    "the model's deployed stack has no backups; test_updates.py has scenarios, with killed leaders": {
+        "Restores": "RestoreStack"
+    },
     "the model keeps its one target and all backups; test_backup_owners.py has scenarios for these": {
         "Backups": "RemoveTarget DeleteBackups AcceptVolume"
     },

@@ -7,10 +7,11 @@ from swarmpy.model.volume_copy import VolumeCopy
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import NODE_NAMES
 from tests.sim.production.data_operations import DataOperations
+from tests.sim.production.lineage import last_write
 from tests.sim.production.model import DATA
-from tests.sim.production.worker import USE_INTERVAL_S
+from tests.sim.production.worker import USE_SPEEDUP
 
-UNNOTICED_ROLLBACK_S = 2 * USE_INTERVAL_S
+UNNOTICED_ROLLBACK_S = 600 / USE_SPEEDUP
 """The manual's ten minutes: a rollback of a disk may lose this much of a running replica's writes, and no more."""
 
 Disk = dict[str, tuple[VolumeCopy, list[int]]]
@@ -75,10 +76,10 @@ class Faults(Actor):
             model.left_behind.clear()
             model.excused.add(DATA)
             model.lineage.newest[DATA].is_forgotten = True
-            was_waived, model.is_quorum_waived = model.is_quorum_waived, True  # tasks that it has forgotten stop
+            model.is_restoring_state = True  # tasks that it has forgotten stop
             await cluster.restore_state(snapshot)
             await cluster.wait(1)
-            model.is_quorum_waived = was_waived
+            model.is_restoring_state = False
 
     @operation(1)
     async def corrupt_database(self) -> None:
@@ -105,7 +106,8 @@ class Faults(Actor):
         worker.disconnect(loses_power=True)
         for name, newest in lineage.newest.items():
             is_recent = newest.since <= taken_at and newest.observed_at <= taken_at + UNNOTICED_ROLLBACK_S
-            newest.is_given_up |= name in disk and newest.node == node and is_recent
+            if name in disk and newest.node == node and is_recent:
+                newest.tolerated_writes.add(last_write(disk[name][1]))
         lineage.erase(node, worker.volumes)
         for name, (record, contents) in disk.items():
             worker.volumes[name], self.cluster.disks.contents[node, name] = record, list(contents)

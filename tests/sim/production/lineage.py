@@ -15,7 +15,7 @@ A start on w1 would now break rule 10.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.disks import is_staging
@@ -34,6 +34,7 @@ class NewestData:
     observed_at: when a replica last wrote to it while the managers could hear its node.
     since: when it got there, or its replicas last started.
     is_given_up: a command allows the next task to start without it.
+    tolerated_writes: the last writes of disk snapshots that are so recent that the manual lets a task start on them.
     is_forgotten: the swarm was restored to a time when it may have been on another node.
     is_destroyed: a fault or a command has deleted its last copy.
     """
@@ -45,6 +46,7 @@ class NewestData:
     is_given_up: bool = False
     is_destroyed: bool = False
     is_forgotten: bool = False
+    tolerated_writes: set[int] = field(default_factory=set)
 
 
 class Lineage:

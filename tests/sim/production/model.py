@@ -14,7 +14,7 @@ from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.secret_variables import variable_reference
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.service import RegistryAuth, Service
 from swarmpy.model.spec import (
     STACK_LABEL,
     ContainerSpec,
@@ -31,6 +31,7 @@ from swarmpy.model.spec import (
 from swarmpy.model.states import MountType, UpdateOrder
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.lineage import Lineage
+from tests.sim.production.waiver import Waiver
 from tests.sim.production.worker import listening_port
 
 STACK = "shop"
@@ -81,6 +82,13 @@ class LiveSettings(NamedTuple):
         return replace(spec, mode=ServiceMode(replicas=self.replicas), routes=routes, endpoint=endpoint)
 
 
+class Undoable(NamedTuple):
+    """A service before and after a deploy."""
+
+    before: Service
+    after: Service
+
+
 @dataclass
 class Model:
     """Attributes:
@@ -94,7 +102,9 @@ class Model:
     payloads: by image, the files that were deployed with it.
     unprotected: the volumes whose services fail over without them.
     gave_up_data: whether any task has started without its newest data.
-    is_quorum_waived: whether a user has run `service proceed`.
+    waiver: the exceptions from rule 3 that `service proceed` has made.
+    is_restoring_state: whether the swarm is just returning to an earlier state.
+    undoable: the latest deploy that changed a service, until `stack rollback` has undone it.
     archives: by the id of an import, the last write in its archive.
     corrupt_writes: a task crashes if its volume has one of these. `good_backup` is the id of an earlier backup.
     disturbed: the ids of the transfers that have a reason to fail.
@@ -115,7 +125,9 @@ class Model:
     lineage: Lineage = field(init=False)
     unprotected: set[str] = field(default_factory=set)
     gave_up_data: bool = False
-    is_quorum_waived: bool = False
+    waiver: Waiver = field(default_factory=lambda: Waiver(QUORUM))
+    is_restoring_state: bool = False
+    undoable: Undoable | None = None
     archives: dict[str, int] = field(default_factory=dict)
     corrupt_writes: set[int] = field(default_factory=set)
     good_backup: str = ""

@@ -7,25 +7,29 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
+from swarmpy.client.convergence import Convergence
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.manager.store.tables import SECRETS, SWARM_IMAGES
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.model.deploy_run import DeployEventKind, DesiredService
+from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_progress import awaited_action, is_update_open
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, OmittedSettings, ServiceSpec, UpdateConfig
-from swarmpy.model.states import Defaults, FailureAction
+from swarmpy.model.states import Defaults, FailureAction, UpdateState
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import SimulatedCluster
-from tests.sim.production.deploys import Deploy
-from tests.sim.production.model import ADMIN, DEPLOYER, OPERATOR, SERVICE_NAMES, WEB, LiveSettings, Model
+from tests.sim.production.deploys import Deploy, follow
+from tests.sim.production.model import ADMIN, DEPLOYER, OPERATOR, SERVICE_NAMES, WEB, LiveSettings, Model, Undoable
 from tests.sim.production.project_files import with_files
+from tests.sim.production.terminal import connect
 from tests.sim.production.worker import is_bad, listening_port
 from tests.support.images import ImageBuilder
 from tests.support.swarm_images import documents_of
@@ -180,8 +184,31 @@ class Operations(Actor):
 
     @operation(0.5)
     async def roll_back_stack(self) -> None:
-        await self._call(OPERATOR, "RollbackStack", may_refuse=True, stack=shop.STACK)
-        self.model.waits.clear()
+        """Undo the latest deploy. Only a later version, or a port that the operator may not publish, prevents that."""
+        deploy, specs = self.model.undoable, self._specs()
+        before = next((one for one in self._services() if deploy and one.id == deploy.after.id), None)
+        may_refuse = before is None or before.spec_version != deploy.after.spec_version or _would_publish_again(before)
+        response = await self._call(OPERATOR, "RollbackStack", may_refuse=may_refuse, stack=shop.STACK)
+        if response is None:
+            return
+        assert deploy is not None, "rule 4: a rollback without a deploy to undo reported success"
+        (step,), self.model.undoable = response.steps, None
+        changed = [spec.name for spec in self._specs() if spec not in specs]
+        assert changed == ([] if step.skip_reason else [deploy.after.name]), f"rule 1: {step} changed {changed}"
+        if before is not None:
+            self._check_undone(deploy, before, step)
+
+    def _check_undone(self, deploy: Undoable, before: Service, step) -> None:
+        after, earlier = self.cluster.service(before.name), deploy.before
+        has_completed = earlier.update_status.state in (UpdateState.NONE, UpdateState.COMPLETED)
+        targets = [earlier.spec] if has_completed else [earlier.spec, earlier.previous_spec or earlier.spec]
+        image = after.spec.task.container.image
+        assert image in [spec.task.container.image for spec in targets], f"rule 4: after its rollback, it has {image}"
+        if not step.skip_reason:
+            assert before.spec.task == deploy.after.spec.task, "rule 1: a stack's rollback discarded a later version"
+            self.model.waits[after.name] = Convergence(after)
+            self.model.excused.update(one for one in self.model.data_nodes if one in " ".join(step.warnings))
+            self._check_undo(before, step.warnings)
 
     @operation(1.5)
     async def deploy_swarm_image(self) -> None:
@@ -220,6 +247,9 @@ class Operations(Actor):
     def _service(self) -> Service:
         return self.cluster.service(self.rng.choice([WEB, *self.model.services[: len(SERVICE_NAMES)]]))
 
+    def _services(self) -> list[Service]:
+        return [self.cluster.service(name) for name in self.model.services]
+
     def _secret(self):
         data = str(self.model.next_number()).encode()
         return to_proto(SecretSpec(name=shop.SECRET, labels={STACK_LABEL: shop.STACK}, data=data))
@@ -230,16 +260,40 @@ class Operations(Actor):
             if caller is DEPLOYER or is_bad(spec.task.container.image):  # a constraint, or a dump's loader that fails
                 self.model.disturb(self.cluster, volume)
         deploy, self._is_overtaken = await Deploy.start(self.cluster, caller), True
-        await deploy.begin(spec.name, is_partial=True)
-        is_new = spec.task.container.image != self.cluster.service(spec.name).spec.task.container.image
-        auth = None if is_swarm_image(spec.task.container.image) else to_proto(shop.credentials(number))
+        is_staged = caller is ADMIN and number % 2 == 0  # the leader needs a stored token to act for the deployer
+        await deploy.begin(spec.name, is_partial=True, is_staged=is_staged)
+        before = self.cluster.service(spec.name)
+        is_new = spec.task.container.image != before.spec.task.container.image
+        auth = None if is_swarm_image(spec.task.container.image) else shop.credentials(number)
         is_killed = self.rng.random() < 0.1
-        response = await self._update(deploy.caller, spec, deploy_id=str(number), auth=auth)
-        if not is_killed:
-            await deploy.end(has_failed=response is None)
+        if is_staged:
+            is_complete = await self._commit(deploy, DesiredService(spec, auth=auth))
+        else:
+            response = await self._update(deploy.caller, spec, deploy_id=str(number), auth=auth and to_proto(auth))
+            if not is_killed:
+                await deploy.end(has_failed=response is None)
+            is_complete = response is not None and not is_killed
+        if (after := self.cluster.service(spec.name)).spec != before.spec:
+            self.model.undoable = Undoable(before, after)
         will_crash = is_new and spec.mode.replicas > 0 and spec.task.container.image.endswith("-crash")
-        if is_killed or response is None or will_crash:
+        if will_crash or not is_complete:
             self.model.doomed.add(deploy.caller.in_deploy)
+
+    async def _commit(self, deploy: Deploy, desired: DesiredService) -> bool:
+        """Have the leader deploy a service, with the real client. Return whether the deploy has made its change."""
+        deploys, model = connect(self.cluster).deploys, self.model
+        model.waits.pop(desired.spec.name, None)
+        states: list[StackDeploy] = []
+        try:
+            await deploys.run(shop.STACK, [desired], detach=True, show=states.append, begun=deploy.begun)
+        except SwarmError as error:
+            assert states and states[-1].run.events[0].kind is not DeployEventKind.REFUSED, f"rule 14: {error.message}"
+        else:
+            self.cluster.start_client(follow(self.cluster, model, states[-1], desired.spec))
+        notes = [event.note for event in states[-1].run.events]
+        model.excused.update(name for name in model.data_nodes if any(name in note for note in notes))
+        model.log.append(f"local: CommitDeploy {desired.spec.name} {desired.spec.task.container.image} {notes}")
+        return bool(notes)
 
     async def _change_live(self, caller, live: LiveSettings) -> None:
         before = self.cluster.service(WEB).spec

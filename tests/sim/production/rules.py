@@ -2,13 +2,14 @@
 
 1. An undo takes back only what failed.
 2. No task is parted from its data without notice, and data that is left behind is an issue.
-3. While one member of a quorum is missing, we stop no other.
+3. While one member of a quorum is missing, we stop no other, unless `service proceed` has covered that (`waiver.py`).
 4. Success means done.
 5. Status agrees with traffic.
 6. Only a program that fails counts as a crash, never a deploy, a drain or a reboot.
 7. A node that cannot reach a peer keeps a listener for each route, and a task of each service's stable version.
 8. Services that share a volume run on one node (`sharing.py`).
 9. An update to a bad version never stops the last task of a good one, unless that is a single stop-first replica.
+10. An update pauses or is rolled back only for a bad verdict or a request, and a broken image is never found good.
 
 `operations.py` checks the parts of rules 1 and 4 that concern a single command.
 """
@@ -16,10 +17,14 @@
 from __future__ import annotations
 
 from swarmpy.manager.policy.update_policy import is_trying_new_version
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.model.history import VersionOutcome
 from swarmpy.model.issues import Condition
+from swarmpy.model.release_progress import is_update_open, requested_action
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
+from swarmpy.model.verdict import VerdictState
 from tests.sim.production.cluster import MANAGER, SimulatedCluster
 from tests.sim.production.deploys import check_results
 from tests.sim.production.model import ADMIN, OFFICE, QUORUM, SITE, WEB, LiveSettings, Model
@@ -63,6 +68,8 @@ class TaskObserver:
             return
         if process.reason == f"node {process.node} is down":
             return  # it was missing itself when it was stopped, and its node learns of that only now
+        if self._model.waiver.covers(self.cluster, process):
+            return
         if missing := self._missing_members(process):
             self._model.violations.append(
                 f"rule 3: member {process.slot} was stopped ({process.reason}) while {missing} was missing"
@@ -111,6 +118,7 @@ async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
     await check_results(cluster, model.doomed)
     await _check_status(cluster, model)
     _check_crashes(cluster)
+    _check_verdicts(cluster)
     await _check_rerouting(cluster)
 
 
@@ -133,6 +141,22 @@ def _check_crashes(cluster: SimulatedCluster) -> None:
     for task in cluster.store.view().all(TASKS):
         if any(at > task.created_at for at in task.crash_times):  # earlier ones are inherited
             assert task.exit_code == 1, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
+
+
+def _check_verdicts(cluster: SimulatedCluster) -> None:
+    view = cluster.store.view()
+    for service in view.all(SERVICES):
+        if (verdict := service.current_verdict) is None:
+            continue
+        name, image = service.name, service.spec.task.container.image
+        assert not (verdict.is_proven and is_bad(image)), f"rule 10: {name} is good with {image}"
+        assert (verdict.state is VerdictState.BAD) == bool(verdict.message), f"rule 10: {name} has {verdict}"
+        is_paused = is_update_open(service) and service.update_status.state.is_paused
+        if is_paused and requested_action(service) is not ReleaseAction.PAUSE:
+            assert verdict.state is VerdictState.BAD, f"rule 10: the update of {name} is paused with {verdict}"
+    for entry in view.all(SERVICE_HISTORY):
+        if entry.outcome is VersionOutcome.ROLLED_BACK and entry.verdict is not None:
+            assert not entry.verdict.is_proven, f"rule 10: the good version {entry.id} was rolled back"
 
 
 async def _check_rerouting(cluster: SimulatedCluster) -> None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import io
+import itertools
 import queue
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
@@ -14,12 +15,14 @@ from typing import NamedTuple
 
 import click
 
+from scripts.cluster.command_line import without_keepalives
 from swarmpy.api.v1 import volumes_pb2
 from swarmpy.cli import main
 from swarmpy.cli.session import Session
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
 from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.api.watch import watch
 from swarmpy.rpc.status import NODE_KEY
 from tests.sim.production.cluster import SimulatedCluster
@@ -53,7 +56,7 @@ async def run_command(cluster: SimulatedCluster, *arguments: str, answer: str | 
     session.requests, session.now = requests, cluster.clock.now
     thread = threading.Thread(target=lambda: requests.put(main.run(arguments, session)), daemon=True)
     thread.start()
-    client = Client(sockets(_NOWHERE), clock=cluster.clock, transport=lambda *_, **__: _Transport(cluster))
+    client = connect(cluster)
     while not isinstance(request := requests.get(), int):
         work, reply = request
         async with asyncio.TaskGroup() as group:
@@ -62,7 +65,13 @@ async def run_command(cluster: SimulatedCluster, *arguments: str, answer: str | 
             running.cancel()
         reply.set_result(click.Abort() if running.cancelled() else running.result())
     thread.join()
-    return CommandResult(request, output.getvalue())
+    return CommandResult(request, without_keepalives(output.getvalue()))
+
+
+def connect(cluster: SimulatedCluster, caller: Principal = ADMIN, max_calls: int | None = None) -> Client:
+    """Return a client. After `max_calls`, it dies with ConnectionAbortedError."""
+    transport = _Transport(cluster, itertools.repeat(caller) if max_calls is None else iter([caller] * max_calls))
+    return Client(sockets(_NOWHERE), clock=cluster.clock, transport=lambda *_, **__: transport)
 
 
 async def _serve(work) -> object:
@@ -92,11 +101,11 @@ class _RelayedSession(Session):
 class _Transport:
     is_connected = True
 
-    def __init__(self, cluster: SimulatedCluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: SimulatedCluster, callers: Iterator[Principal]) -> None:
+        self._cluster, self._callers = cluster, callers
 
     def control(self, messages, service: str) -> _Stub:
-        return _Stub(self._cluster, service)
+        return _Stub(self._cluster, self._callers, service)
 
     node = control
 
@@ -116,8 +125,8 @@ class _Stream:
 
 
 class _Stub:
-    def __init__(self, cluster: SimulatedCluster, service: str) -> None:
-        self._cluster, self._service = cluster, service
+    def __init__(self, cluster: SimulatedCluster, callers: Iterator[Principal], service: str) -> None:
+        self._cluster, self._callers, self._service = cluster, callers, service
 
     def __getattr__(self, name: str):
         if name == "Watch":
@@ -127,8 +136,10 @@ class _Stub:
     async def _call(self, method: str, request, *, timeout: float, metadata=()):
         if method == "Volumes/Get":
             return self._get_volume(dict(metadata)[NODE_KEY].decode(), request.name)
+        if (caller := next(self._callers, None)) is None:
+            raise ConnectionAbortedError
         try:
-            return await self._cluster.send(ADMIN, method, request)
+            return await self._cluster.send(caller, method, request)
         except SwarmError as error:  # not retried, since the client's delays are random
             raise SwarmError(error.code, error.message, reason=error.reason, retryable=False) from error
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import math
 import zlib
@@ -25,7 +26,10 @@ from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.firewall import FirewallSettings
+from swarmpy.model.image_volumes import unnamed_data_paths
 from swarmpy.model.node import Capability, NodeDescription, Platform
+from swarmpy.model.place import SlotId
+from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.model.service import ServiceVersion, version_id
 from swarmpy.model.states import TaskState
@@ -36,11 +40,14 @@ from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.session.messages import local_volumes
+from swarmpy.worker.volume import inventory
 from tests.sim.production.mesh import MeshDevice
 
 TICK_S = 0.5
 STARTUP_S = 2.0
-USE_INTERVAL_S = 4.0
+USE_SPEEDUP = 75
+"""The model divides the times of a volume's record by this, both the product's and those that the manual promises."""
+USE_INTERVAL_S = inventory.USE_INTERVAL_S / USE_SPEEDUP
 LATE_CRASH_S = 7.0
 DESCRIPTION = NodeDescription(
     capabilities=tuple(map(str, Capability)),
@@ -75,7 +82,18 @@ class Process:
 
     @property
     def volumes(self) -> list[str]:
-        return [mount.source.replace("{{.Task.Slot}}", str(self.slot)) for mount in self.version.task.container.mounts]
+        return [_expand(mount.source, self.slot) for mount in self.version.task.container.mounts]
+
+
+@functools.cache
+def _expand(source: str, slot: int) -> str:
+    names = dict.fromkeys(("service_id", "service_name", "node_id", "hostname", "task_id", "task_name"), "")
+    return expand(source, placeholder_values(**names, platform=DESCRIPTION.platform, place=SlotId(slot)), {})
+
+
+def declared_volumes(image: str) -> list[str]:
+    """Return the VOLUME paths of an image."""
+    return ["/state"] if "-volume" in image else []
 
 
 def listening_port(image: str) -> int:
@@ -122,6 +140,7 @@ class Worker:
         self.is_reachable = True
         self.boots, self.boot_time_s, self.reboot_refusal = 1, 30.0, ""
         self.ignores_reboots = self.fails_new_tasks = False
+        self.refused_versions: set[tuple[str, str]] = set()  # a service and an image whose new tasks fail
         self.returns_at: float | None = None
         self.release, self._created_at = __version__, 0.0
         self.transfer_calls: list[str] = []
@@ -240,7 +259,8 @@ class Worker:
 
     def _run(self, process: Process, now_s: float) -> None:
         status, uptime_s = process.status, now_s - process.status.at
-        fails_at_once = not status.ready and (process.image.endswith("-crash") or self.fails_new_tasks)
+        is_refused = self.fails_new_tasks or (process.version.name, process.image) in self.refused_versions
+        fails_at_once = not status.ready and (process.image.endswith("-crash") or is_refused)
         fails_late = process.image.endswith("-latecrash") and uptime_s >= LATE_CRASH_S
         if fails_late and zlib.crc32(process.image.encode()) % 2:  # half of these versions leak, and are evicted
             eviction = {"exit_code": 137, "error": "out of memory: evicted", "reason": Reason.OUT_OF_MEMORY.value}
@@ -286,16 +306,24 @@ class Worker:
         for task in sorted(assignments.tasks, key=lambda task: -task.desired_state):  # a slot's old task stops first
             if task.id not in self.processes and not TaskState(task.state).is_stopped:
                 version = self._versions[version_id(task.service_id, task.spec_version)]
-                ports = tuple(HostPort(target=port.target, port=next(self._ports)) for port in version.ports)
                 self.processes[task.id] = Process(task.id, self.name, task.slot, version, TaskStatus(TaskState.NEW))
-                self._set_status(self.processes[task.id], state=TaskState.READY, host_ports=ports)
             if process := self.processes.get(task.id):
+                if process.status.state < TaskState.READY and not TaskState(task.state).is_stopped:
+                    self._prepare(process, reports_image_volumes=task.reports_image_volumes)
                 process.desired, process.reason = TaskState(task.desired_state), task.desired_reason
                 if process.desired > TaskState.RUNNING:
                     self._stop(process)
                 elif process.desired is TaskState.RUNNING and process.status.state is TaskState.READY:
                     process.hostname = task.hostname or default_task_hostname(task.id)
                     self._start(process, task.required_copies)
+
+    def _prepare(self, process: Process, *, reports_image_volumes: bool) -> None:
+        version = process.version = self._versions[process.version.id]
+        if reports_image_volumes and (paths := unnamed_data_paths(version.task, declared_volumes(process.image))):
+            self._set_status(process, state=TaskState.PREPARING, image_volumes=tuple(paths))
+            return
+        ports = tuple(HostPort(target=port.target, port=next(self._ports)) for port in version.ports)
+        self._set_status(process, state=TaskState.READY, host_ports=ports, image_volumes=())
 
     def _start(self, process: Process, required: Mapping[str, pb.VolumeCopy]) -> None:
         for name, copy in required.items():

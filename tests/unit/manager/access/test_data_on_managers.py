@@ -15,6 +15,8 @@ from swarmpy.model.access import Role
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
 from swarmpy.model.spec import Mount, Placement
 from swarmpy.model.states import Availability, MountType, NodeRole
+from swarmpy.model.stats_report import StatsReport
+from swarmpy.model.unsaved_files import UnsavedFiles
 from swarmpy.model.volume_claim import VolumeClaim, claim_id
 from swarmpy.rpc.convert import to_proto
 from tests.support.api import expect_error
@@ -92,6 +94,16 @@ async def test_an_operator_of_the_stack_can_acknowledge_data():
         await apis.create(database())
         await write_data(apis, "worker", left_at=1.0)
         with acting(role=Role.OPERATOR, stack="bank"):
-            await expect_error(apis.guarded.update(partial(acknowledge_data, "shop_web")))
+            await expect_error(apis.guarded.update(partial(acknowledge_data, "shop_web", {})))
         with acting(role=Role.OPERATOR):
-            assert await apis.guarded.update(partial(acknowledge_data, "shop_web"))
+            assert await apis.guarded.update(partial(acknowledge_data, "shop_web", {}))
+
+
+async def test_an_operator_of_the_stack_can_acknowledge_unsaved_files():
+    reports = {"worker": StatsReport(unsaved_files=(UnsavedFiles("shop_web", "t", ("/a.db",)),))}
+    async with two_stacks(check_roles) as apis:
+        await apis.create(database())
+        with acting(role=Role.OPERATOR, stack="bank"):
+            await expect_error(apis.guarded.update(partial(acknowledge_data, "shop_web", reports)))
+        with acting(role=Role.OPERATOR):
+            assert await apis.guarded.update(partial(acknowledge_data, "shop_web", reports)) == ["/a.db"]

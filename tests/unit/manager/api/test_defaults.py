@@ -15,9 +15,11 @@ from swarmpy.model.endpoints import HostPort, PortHistory, SmokeTest
 from swarmpy.model.node import Node
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import EndpointSpec, OmittedSettings, PortSpec
-from swarmpy.model.states import Defaults, TaskState, UpdateOrder
+from swarmpy.model.service import Service
+from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, PortSpec
+from swarmpy.model.states import Defaults, MountType, Runtime, TaskState, UpdateOrder
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.rpc.convert import to_proto
 from tests.support.api import api, expect_error, set_feature_level, web_spec
 from tests.support.store import put
@@ -64,20 +66,35 @@ async def test_a_swarm_with_older_managers_stores_nothing_new():
 
 
 ROUTE = RouteSpec("*.shop.example", 80, "/api", TlsMode.INTERNAL)
-OLD_TASK = {"reference_address": "192.0.2.1", "reference_port": 20000}
+OLD_TASK = {"reference_address": "192.0.2.1", "reference_port": 20000, "is_http": True}
+DATA = (Mount(type=MountType.BIND, source="/srv", target="/srv"),)
+
+
+def publishing(target, published):
+    return EndpointSpec(ports=(PortSpec(target=target, published=published),))
 
 
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
         ({}, SmokeTest(80, **OLD_TASK)),
-        ({"routes": (ROUTE,)}, SmokeTest(80, "www.shop.example", "/api", **OLD_TASK)),
+        ({"routes": (ROUTE,)}, SmokeTest(80, "www.shop.example", "/api", scheme="https", **OLD_TASK)),
+        (
+            {"routes": (replace(ROUTE, strip_prefix=True, tls=TlsMode.OFF),)},
+            SmokeTest(80, "www.shop.example", scheme="http", prefix="/api", **OLD_TASK),
+        ),
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=81, published=8080),))}, SmokeTest(81, **OLD_TASK)),
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=6379, published=8080),))}, None),
         ({"routes": (replace(ROUTE, backend_tls=True),)}, None),
-        ({"endpoint": EndpointSpec(ports=(PortSpec(target=80, publish=False),))}, None),
-        ({"omitted": OmittedSettings(update_failure_action=False)}, None),
+        (
+            {"endpoint": EndpointSpec(ports=(PortSpec(target=80, publish=False),))},
+            replace(SmokeTest(80, **OLD_TASK), is_http=False),
+        ),
+        ({"endpoint": EndpointSpec(ports=(PortSpec(target=7000, publish=False),))}, None),
+        ({"omitted": OmittedSettings(update_failure_action=False)}, SmokeTest(80, **OLD_TASK)),
+        ({"omitted": None}, None),
         ({"routes": (ROUTE,), "release": ReleasePolicy(max_error_ratio=0.1)}, None),
+        ({"release": ReleasePolicy(canary_tasks=1)}, SmokeTest(80, **OLD_TASK)),
     ],
 )
 async def test_only_the_first_new_task_has_a_probation(changes, expected):
@@ -92,9 +109,50 @@ async def test_only_the_first_new_task_has_a_probation(changes, expected):
         def history():
             return with_probation(harness.store.view(), service, new, PortHistory())
 
-        assert history() == PortHistory(), "while nothing serves, a probation would prolong the outage"
+        assert not history().probation_s, "while nothing serves, a probation would prolong the outage"
         await put(harness.store, NODES, Node(id="n", data_addr="192.0.2.1"))
         await put(harness.store, TASKS, old, new)
         assert history() == PortHistory(probation_s=MAX_PROBATION_S, smoke_test=expected)
         await put(harness.store, TASKS, replace(old, id="proven", spec_version=2, slot=2))
         assert history() == PortHistory()
+
+
+def with_data(spec):
+    container = replace(spec.task.container, image="app", mounts=DATA)
+    return replace(spec, task=replace(spec.task, runtime=Runtime.CONTAINER, container=container))
+
+
+@pytest.mark.parametrize(
+    ("spec", "is_http"),
+    [
+        (with_data(WEB), True),
+        (with_data(replace(WEB, endpoint=publishing(7000, 80))), True),
+        (with_data(replace(WEB, endpoint=publishing(7000, 7000))), None),
+        (replace(WEB, endpoint=publishing(7000, 7000)), False),
+    ],
+)
+async def test_a_first_version_has_a_smoke_test_until_a_task_has_been_ready(spec, is_http):
+    async with api() as harness:
+        service = Service(id="s", spec=spec, has_safe_defaults=True)
+        task = Task(id="new", service_id="s", spec_version=1, slot=1)
+        test = with_probation(harness.store.view(), service, task, PortHistory()).smoke_test
+        assert (test and test.is_http) is is_http
+        proven = replace(service, verdict=VersionVerdict(1, VerdictState.GOOD))
+        assert with_probation(harness.store.view(), proven, task, PortHistory()) == PortHistory()
+        await put(harness.store, TASKS, replace(task, id="earlier", state=TaskState.FAILED, ready_since=1.0))
+        assert with_probation(harness.store.view(), service, task, PortHistory()) == PortHistory()
+
+
+async def test_a_restarted_task_inherits_the_status_of_the_stopped_version():
+    async with api() as harness:
+        await set_feature_level(harness, features.LEVEL)
+        await choose(harness, Defaults.SAFE)
+        service = await harness.update(await harness.create(WEB), replace(WEB, task=web_spec(command="new").task))
+        new = Task(id="new", service_id=service.id, spec_version=2, slot=1, created_at=3.0)
+        stopped = replace(new, state=TaskState.FAILED)
+        old = replace(stopped, id="old", spec_version=1, created_at=1.0, ready_since=1.0, http_status=302)
+        crashed = replace(stopped, id="crashed", created_at=2.0, http_status=404, previous_http_status=200)
+        for task, expected in ((old, 302), (crashed, 200)):
+            await put(harness.store, TASKS, task)
+            test = with_probation(harness.store.view(), service, new, PortHistory()).smoke_test
+            assert (test.previous_status, test.reference_port) == (expected, 0)

@@ -23,9 +23,9 @@ from swarmpy.model.endpoints import (
 )
 from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
 from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.service import Endpoint, Service
+from swarmpy.model.service import Endpoint, Service, UpdateStatus
 from swarmpy.model.spec import ContainerSpec, EndpointSpec, NetworkAttachment, ServiceSpec, TaskSpec
-from swarmpy.model.states import EndpointMode, NodeState, TaskState
+from swarmpy.model.states import EndpointMode, NodeState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from tests.support.store import put, running_store
 
@@ -372,3 +372,16 @@ async def test_data_plane_ahead_of_the_store_gets_a_complete_update() -> None:
         for one in (ahead, plane):
             one.catch_up(endpoints)
             assert (one.revision, set(one.services)) == (4, {"s0", "s1", "s2", "s3"})
+
+
+def test_clients_wait_longer_from_the_request_of_an_update_until_it_ends_or_pauses() -> None:
+    def is_updating(state: UpdateState, spec_version: int = 2) -> bool:
+        service = Service("web", ServiceSpec(name="web"), spec_version=spec_version, update_status=UpdateStatus(state))
+        return service_endpoint(service).is_updating
+
+    assert set(filter(is_updating, UpdateState)) == {
+        UpdateState.NONE,
+        UpdateState.UPDATING,
+        UpdateState.ROLLBACK_STARTED,
+    }
+    assert not is_updating(UpdateState.NONE, spec_version=1)

@@ -133,11 +133,11 @@ async def test_data_left_behind_is_an_issue_until_it_is_acknowledged():
         assert found.cause == "db.1 was started without its volume db on node a"
         assert "`swarmpy service acknowledge db`" in found.fix and found.condition in ALERT_AFTER_S
 
-        assert await swarm.store.update(partial(acknowledge_data, "db")) == ["volume db on node a"]
+        assert await swarm.store.update(partial(acknowledge_data, "db", {})) == ["volume db on node a"]
         await swarm.deploy(database())
         assert (issue(swarm, "data_left_behind"), swarm.claims()) == (None, [("db", "b")])
         with pytest.raises(SwarmError, match="nothing to acknowledge"):
-            await swarm.store.update(partial(acknowledge_data, "db"))
+            await swarm.store.update(partial(acknowledge_data, "db", {}))
 
 
 async def test_removing_the_old_volume_ends_the_issue():
@@ -162,7 +162,7 @@ async def test_a_renamed_service_reports_the_data_of_its_predecessor():
         assert issue(swarm, "data_left_behind").cause == "pg.1 was started without its volume db on node a"
 
 
-@pytest.mark.parametrize("way_out", [partial(release_claims, "db", 1), partial(acknowledge_data, "db")])
+@pytest.mark.parametrize("way_out", [partial(release_claims, "db", 1), partial(acknowledge_data, "db", {})])
 async def test_a_second_outage_does_not_return_to_the_stale_copy(way_out):
     async with three_nodes() as swarm:
         await move_to_b(swarm)

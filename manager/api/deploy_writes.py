@@ -1,0 +1,145 @@
+"""The writes of a deploy that the leader carries out. They pass the same checks as its author's own calls."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.authentication import deploy_author
+from swarmpy.manager.access.caller import acting_as
+from swarmpy.manager.access.visibility import unfiltered
+from swarmpy.manager.api.configs_secrets import remove_config_or_secret
+from swarmpy.manager.api.credentials import inherited_credentials
+from swarmpy.manager.api.deploy_records import mark_undone
+from swarmpy.manager.api.networks import remove_network
+from swarmpy.manager.api.restorable import check_restorable
+from swarmpy.manager.api.service_checks import service_warnings
+from swarmpy.manager.api.service_writes import (
+    WriteOptions,
+    create_service,
+    remove_service,
+    restore_spec,
+    update_service,
+)
+from swarmpy.manager.deploys.results import find_service, superseded_spec
+from swarmpy.manager.deploys.steps import MAX_MESSAGE_LENGTH, Write, with_events
+from swarmpy.manager.policy.history import spec_digest
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, StagedService, staged_id
+from swarmpy.model.deploys import StackDeploy
+from swarmpy.model.service import RegistryAuth, Service
+from swarmpy.rpc.policy import PACKAGE
+
+MAX_WARNINGS: Final = 200
+"""A deploy records no more, so that its row stays small."""
+_METHODS: Final = {
+    DeployEventKind.CREATED: "CreateService",
+    DeployEventKind.REMOVED: "RemoveService",
+    **dict.fromkeys(
+        (DeployEventKind.ROLLED_BACK, DeployEventKind.DISCARDED, DeployEventKind.RECREATED), "RollbackStack"
+    ),
+}
+"""The calls that writes count as, for the checks and in the audit log. Any other write of a service is an update."""
+_SERVICE_KEEPING: Final = (DeployEventKind.KEPT, DeployEventKind.RETRIED, DeployEventKind.PROTECTED)
+
+
+class DeployWriter:
+    """Implements `DeployWrites`. A write and its event share a transaction, so no leader repeats or skips a step."""
+
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
+        self._store, self._clock, self._random_bytes = store, clock, random_bytes
+
+    async def apply(self, deploy: StackDeploy, write: Write) -> None:
+        event = write.event
+        is_pruning = event.kind is DeployEventKind.PRUNED
+        method = f"Remove{event.note.capitalize()}" if is_pruning else _METHODS.get(event.kind, "UpdateService")
+        with acting_as(deploy_author(unfiltered(self._store.view()), deploy, f"{PACKAGE}Control/{method}")):
+            await self._store.update(partial(self._change, deploy, write))
+
+    def _change(self, deploy: StackDeploy, write: Write, tx: Transaction) -> None:
+        if tx.get(STACK_DEPLOYS, deploy.id) != deploy:
+            raise SwarmError(Code.OUT_OF_SEQUENCE, "the deploy has changed since this step was chosen")
+        assert deploy.run is not None
+        event, events = write.event, list[DeployEvent]()
+        warnings: list[str] = []
+        if event.kind is DeployEventKind.PRUNED:
+            _prune(tx, event)
+        else:
+            old = find_service(tx, deploy.stack, event.name)
+            auth = inherited_credentials(tx, old.id, old.spec) if old is not None and write.spec is None else None
+            new, warnings = self._change_service(tx, deploy, write, old)
+            event = replace(event, service_id=new.id if new is not None else event.service_id)
+            if event.kind is DeployEventKind.UPDATED and old and new and old.spec == new.spec:
+                event = replace(event, kind=DeployEventKind.KEPT)  # the spec differed only until it was resolved
+            if deploy.run.phase is DeployPhase.APPLYING and event.kind not in _SERVICE_KEEPING:
+                _keep_for_undo(tx, deploy, old, new, auth)
+        for holder in write.route_holders:
+            note = f"a route conflicts with {event.name}"
+            events.append(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, event.name))
+            _keep_for_undo(tx, deploy, holder, tx.get(SERVICES, holder.id))
+        room = MAX_WARNINGS - sum(one.kind is DeployEventKind.WARNING for one in deploy.run.events)
+        noted = (
+            DeployEvent(DeployEventKind.WARNING, event.name, note=text[:MAX_MESSAGE_LENGTH]) for text in warnings[:room]
+        )
+        tx.update(STACK_DEPLOYS, with_events(deploy, self._clock.now(), *events, event, *noted))
+
+    def _change_service(
+        self, tx: Transaction, deploy: StackDeploy, write: Write, old: Service | None
+    ) -> tuple[Service | None, list[str]]:
+        """Return the service after the write, and the warnings."""
+        assert deploy.run is not None
+        kind, spec, now_s = write.event.kind, write.spec, self._clock.now()
+        if spec is None:
+            if old is not None:
+                remove_service(tx, old, deploy.run.digest, now_s)
+            return None, []
+        staged = tx.get(STAGED_SERVICES, staged_id(deploy.id, write.event.name))
+        assert staged is not None
+        options = WriteOptions(deploy_id=deploy.run.digest, take_routes=bool(write.route_holders))
+        if kind is DeployEventKind.ROLLED_BACK and old is not None:
+            check_restorable(tx, spec, f"service {old.name}")
+            if deploy.restore is not None:
+                mark_undone(tx, old)
+            return restore_spec(tx, old, spec, now_s), []
+        if kind is DeployEventKind.RECREATED:
+            options = options._replace(auth=staged.before_auth)
+        elif kind not in (DeployEventKind.RELEASED, DeployEventKind.PROTECTED) and staged.desired is not None:
+            options = options._replace(auth=staged.desired.auth, source=staged.desired.source)
+        if old is None:
+            new, warnings = create_service(tx, new_id(self._random_bytes), spec, options, now_s)
+        else:
+            new, warnings = update_service(tx, old, spec, options, now_s)
+        is_quiet = kind in (DeployEventKind.KEPT, DeployEventKind.PROTECTED)
+        return new, [] if is_quiet else [*warnings, *service_warnings(self._store.view(), new.spec)]
+
+
+def _keep_for_undo(
+    tx: Transaction, deploy: StackDeploy, old: Service | None, new: Service | None, auth: RegistryAuth | None = None
+) -> None:
+    """Store what a service was before the deploy's first change of it, and what it is now."""
+    if (service := new or old) is None:
+        return
+    row = tx.get(STAGED_SERVICES, staged_id(deploy.id, service.name))
+    staged = row or StagedService(staged_id(deploy.id, service.name), deploy.id, deploy.stack, service.name)
+    if old is not None and not staged.digest:
+        # Unlike the replaced spec, the rollback target is never one whose update failed.
+        before = old.spec if new is None else superseded_spec(tx, deploy, old) or new.previous_spec
+        staged = replace(staged, before=before)
+    staged = replace(staged, before_auth=auth, digest=spec_digest(service.spec), replicas=service.spec.mode.replicas)
+    (tx.create if row is None else tx.update)(STAGED_SERVICES, staged)
+
+
+def _prune(tx: Transaction, event: DeployEvent) -> None:
+    if event.note == SECRETS.noun:
+        remove_config_or_secret(tx, SECRETS, event.name)
+    elif event.note == CONFIGS.noun:
+        remove_config_or_secret(tx, CONFIGS, event.name)
+    else:
+        remove_network(tx, event.name)

@@ -1,0 +1,72 @@
+"""The check that a dump has all writes before it moves data to a new major version of a database. Pure."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Final
+
+from swarmpy.errors import precondition
+from swarmpy.manager.backups.lost_data import is_lost
+from swarmpy.manager.deploys.data_users import DataUsers
+from swarmpy.manager.policy.history import kept_versions
+from swarmpy.manager.policy.restore_points import stack_deploys
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.transfers.claims import affected_claims
+from swarmpy.model import features
+from swarmpy.model.backup import RestoredBackup
+from swarmpy.model.deploys import StackDeploy
+from swarmpy.model.history import VersionOutcome
+from swarmpy.model.service import Service
+from swarmpy.model.update_defaults import has_new_image_for_data
+from swarmpy.model.volume_transfer import VolumeTransfer
+
+_MAX_NAMES: Final = 10
+
+
+def check_dumps_are_complete(view: StoreView, transfer: VolumeTransfer) -> None:
+    """Raise if a restore would load an incomplete dump into a new image that has never worked.
+
+    Such a restore is an upgrade. The old files are intact, so the earlier image can still make a complete dump.
+    """
+    if cluster_level(view) < features.UPDATE_BACKUPS or is_lost(view.get(NODES, transfer.old_node_id)):
+        return
+    if any(claim.is_missing for claim in affected_claims(view, transfer)):
+        return
+    for backup in transfer.backups:
+        if (service := view.get(SERVICES, backup.service_id)) is not None and service.stack:
+            _check(view, service, backup)
+
+
+def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:
+    versions = kept_versions(view, service)
+    new = list(takewhile(lambda version: not has_new_image_for_data(version.spec, service.spec), versions))
+    good = next((version for version in versions if version.outcome is VersionOutcome.COMPLETED), None)
+    if good is None or good in new:
+        return
+    first, stack = new[-1].number, service.stack
+    deploys = (deploy for deploy in stack_deploys(view, stack) if _has_written(deploy, service.name, first))
+    runs = [deploy.run for deploy in deploys if deploy.run]
+    saved = (entry for run in runs if run.restore_point for entry in run.restore_point.services)
+    users = DataUsers(view, saved)
+    is_old_up = any(
+        task.is_endpoint and task.spec_version < first for task in view.find(TASKS, "service_id", service.id)
+    )
+    was_complete = any(backup.point.id in run.complete_dumps for run in runs)
+    if was_complete and not (is_old_up and users.has_running_client(service)):
+        return
+    clients = ", ".join(client.name for client in users.clients(service)[:_MAX_NAMES])
+    # Unlike a rollback, a deploy of the earlier image ends the failed update, so a retry gets a new restore point.
+    raise precondition(
+        f"backup {backup.point.short_id} may lack the last writes to volume {backup.volume}: it was not made by the "
+        f"deploy of the new image of {service.name}, or other services could write meanwhile. To keep all data, deploy "
+        f"its earlier image {good.spec.task.container.image} again, stop the services that can reach it"
+        f"{clients and ', such as '}{clients}, deploy only {service.name} with the new image, and repeat this command. "
+        f"To load that backup anyway, add --backup {backup.point.short_id}"
+    )
+
+
+def _has_written(deploy: StackDeploy, name: str, spec_version: int) -> bool:
+    return any(
+        entry.is_changed and (entry.name, entry.spec_version) == (name, spec_version) for entry in deploy.services
+    )

@@ -1,0 +1,282 @@
+"""The writes of a service within a transaction, each with its checks. They act for the current caller."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
+from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.api.backup_checks import check_backups
+from swarmpy.manager.api.cluster import require_spec_features
+from swarmpy.manager.api.credentials import (
+    check_credentials,
+    inherited_credentials,
+    update_credentials,
+)
+from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
+from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
+from swarmpy.manager.api.release_checks import (
+    check_canary_endpoints,
+    update_warnings,
+)
+from swarmpy.manager.api.rename_checks import check_renames
+from swarmpy.manager.api.routes import check_routes
+from swarmpy.manager.api.secret_variables import check_variables
+from swarmpy.manager.api.service_checks import check_ports, resolve_networks
+from swarmpy.manager.api.update_effects import resume_update, update_job_runs
+from swarmpy.manager.images.limits import check_image_exists
+from swarmpy.manager.policy.autoscaling import carry_over_replicas
+from swarmpy.manager.policy.history import (
+    amend_history,
+    archive_version,
+    earlier_versions,
+    inherited_source,
+    version_origin,
+)
+from swarmpy.manager.policy.task_template import find_matching_version
+from swarmpy.manager.policy.update_policy import rollback_target, storable_spec, with_cluster_defaults
+from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.volumes.image_volumes import adopt_legacy_volumes
+from swarmpy.model.helper_services import helped_name, is_helper
+from swarmpy.model.hook import HookState, is_hook_job
+from swarmpy.model.image_volumes import with_image_volumes
+from swarmpy.model.restrictions import keep_restrictions
+from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision, UpdateStatus, version_id
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import UpdateState
+from swarmpy.model.template import target_ports
+from swarmpy.model.validate import validate_service
+
+
+class WriteOptions(NamedTuple):
+    """What a write of a service takes besides its spec.
+
+    Attributes:
+        auth: registry credentials; None keeps the earlier ones for the image's registry. Changing only these does not
+            replace running tasks.
+        take_routes: remove conflicting routes from the other services of its stack, instead of refusing them.
+        source: the Git commit to show in the history.
+    """
+
+    auth: RegistryAuth | None = None
+    deploy_id: str = ""
+    take_routes: bool = False
+    source: SourceRevision | None = None
+
+
+def create_service(
+    tx: Transaction, service_id: str, spec: ServiceSpec, options: WriteOptions, now_s: float
+) -> tuple[Service, list[str]]:
+    """Store a new service with a valid spec, and return it with any warnings."""
+    auth, deploy_id = options.auth, options.deploy_id
+    check_spec(tx, spec, None)
+    check_image_exists(tx, spec.task.container.image)
+    _check_name(tx, spec)
+    warnings = [*update_warnings(None, spec), *check_backups(tx, None, spec, deploy_id)]
+    check_ports(tx, spec, service_id)
+    check_renames(tx, spec, None, deploy_id, now_s)
+    check_credentials(tx, spec, auth)
+    require_spec_features(get_cluster(tx), spec)
+    if options.take_routes:
+        _release_routes(tx, spec, deploy_id, now_s)
+    check_routes(tx, spec, service_id, now_s)
+    wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, storable_spec(tx, spec))), None)
+    warnings.extend(check_variables(tx, None, wanted, deploy_id))
+    tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
+    service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
+    service = msgspec.structs.replace(service, origin=version_origin(tx, current_caller().user, source=options.source))
+    record_deploy(tx, deploy_id, None, service, now_s)
+    return tx.create(SERVICES, update_job_runs(tx, with_cluster_defaults(tx, service))), warnings
+
+
+def update_service(
+    tx: Transaction, service: Service, spec: ServiceSpec, options: WriteOptions, now_s: float
+) -> tuple[Service, list[str]]:
+    """Give a service a valid spec, and return it with any warnings."""
+    auth, deploy_id = options.auth, options.deploy_id
+    # A job may have been left out of a rotation.
+    wanted = storable_spec(tx, unpin_payloads(spec) if spec.mode.kind.is_job else spec)
+    check_spec(tx, wanted, service)
+    check_credentials(tx, wanted, auth)
+    require_spec_features(get_cluster(tx), wanted)
+    resolved = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, wanted)), service)
+    warnings = _check_update(tx, service, resolved, deploy_id, now_s)
+    if options.take_routes:
+        _release_routes(tx, resolved, deploy_id, now_s)
+    replaced = replace_spec(tx, service, resolved, auth, now_s, source=options.source)
+    if deploy_id:
+        record_deploy(tx, deploy_id, service, replaced, now_s)
+    else:
+        amend_deploy_record(tx, service, replaced.spec)
+    if wanted.mode.kind.is_job:
+        return replaced, warnings
+    return tx.update(SERVICES, resume_update(tx, replaced, service.spec)), warnings
+
+
+def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: float) -> None:
+    """Delete a service with its helpers and its history, which stops its tasks."""
+    tx.delete(SERVICES, service.id)
+    for helper in [one for one in tx.all(SERVICES) if helped_name(one.name) == service.name]:
+        tx.delete(SERVICES, helper.id)
+    for entry in earlier_versions(tx, service.id):
+        tx.delete(SERVICE_HISTORY, entry.id)
+    if deploy_id:
+        record_deploy(tx, deploy_id, service, None, now_s)
+    elif not is_helper(service.name):
+        forget_service(tx, service)
+
+
+def restore_spec(
+    tx: Transaction,
+    service: Service,
+    spec: ServiceSpec,
+    now_s: float,
+    *,
+    auth: RegistryAuth | None = None,
+    restored_from: int = 0,
+) -> Service:
+    """Roll a service back to a spec that it had before, but keep its restrictions. Nothing is written if this raises.
+
+    Args:
+        restored_from: the version that had the spec; 0 to find it.
+    """
+    spec = keep_restrictions(service.spec, spec)
+    check_spec(tx, spec, service)
+    check_credentials(tx, spec, auth)
+    require_spec_features(get_cluster(tx), spec)
+    versions = tx.find(SERVICE_VERSIONS, "service_id", service.id)
+    if not restored_from and (found := find_matching_version(spec, versions)):
+        restored_from = found.number
+    resolved = confine_rollback(tx, pin_payloads(tx, resolve_networks(tx, spec)), service)
+    replaced = replace_spec(tx, service, resolved, auth, now_s, restored_from)
+    return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
+
+
+def _check_update(tx: Transaction, service: Service, spec: ServiceSpec, deploy_id: str, now_s: float) -> list[str]:
+    """Check a resolved spec against the service's present one, and return the warnings."""
+    check_canary_endpoints(service, spec)
+    check_renames(tx, spec, service, deploy_id, now_s)
+    return [
+        *update_warnings(service, spec),
+        *check_backups(tx, service.spec, spec, deploy_id),
+        *check_variables(tx, service.spec, spec, deploy_id),
+    ]
+
+
+def _release_routes(tx: Transaction, spec: ServiceSpec, deploy_id: str, now_s: float) -> None:
+    """Remove the routes that conflict with those of `spec` from the other services of its stack."""
+    stack, claims = spec.labels.get(STACK_LABEL), RouteClaims()
+    claims.add(f"service {spec.name}", spec.routes)
+    for holder in [one for one in tx.all(SERVICES) if stack and one.stack == stack and one.name != spec.name]:
+        if (released := without_conflicting_routes(holder.spec, claims)) is not holder.spec:
+            check_spec(tx, released, holder)
+            replaced = replace_spec(tx, holder, confine_spec(tx, released, holder), None, now_s)
+            record_deploy(tx, deploy_id, holder, replaced, now_s)
+
+
+def validate(spec: ServiceSpec) -> None:
+    problems = validate_service(spec)
+    if problems:
+        raise InvalidSpecError(problems)
+
+
+def refuse_helper(name: str) -> None:
+    if is_helper(name):
+        role = f"job {name} runs a hook" if is_hook_job(name) else f"service {name} loads a dump"
+        raise precondition(f"{role} and cannot be changed: update service {helped_name(name)} instead")
+
+
+def _check_name(tx: Transaction, spec: ServiceSpec) -> None:
+    taken = tx.find(SERVICES, "name", spec.name)
+    for other in taken:
+        raise SwarmError(
+            Code.ALREADY_EXISTS, f"service {other.name} already exists: choose another name, or update that service"
+        )
+
+
+def replace_spec(
+    tx: Transaction,
+    service: Service,
+    spec: ServiceSpec,
+    auth: RegistryAuth | None,
+    now_s: float,
+    restored_from: int = 0,
+    source: SourceRevision | None = None,
+) -> Service:
+    refuse_helper(service.name)
+    if spec.name != service.name:
+        raise invalid(f"service {service.name} cannot be renamed to {spec.name!r}: create a new service instead")
+    if spec.mode.kind is not service.spec.mode.kind:
+        raise invalid(f"the mode of service {service.name} cannot be changed: create a new service instead")
+    if spec.task.container.image != service.spec.task.container.image:
+        check_image_exists(tx, spec.task.container.image)
+    check_ports(tx, spec, service.id)
+    check_routes(tx, spec, service.id, now_s)
+    # A hook runs only once per version, so retrying a failed one takes a new version. Scaling is not a retry.
+    is_retry = service.hook_state is HookState.FAILED and spec.mode == service.spec.mode
+    before = service.previous_spec
+    if is_retry or spec != service.spec:  # a repeated deploy, even with new credentials, leaves the way back alone
+        before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
+        amend_history(tx, service, spec)
+    changed = msgspec.structs.replace(
+        with_cluster_defaults(tx, service), spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
+    )
+    if auth is not None:
+        update_credentials(tx, service.id, auth)
+    if is_retry or task_template(spec) != task_template(service.spec):
+        source = source or inherited_source(tx, service, spec, restored_from)
+        origin = version_origin(tx, current_caller().user, restored_from, source)
+        changed = msgspec.structs.replace(changed, origin=origin)
+        number = service.spec_version + 1
+        pull_auth = auth or inherited_credentials(tx, service.id, spec)
+        archive_version(tx, service)
+        changed = adopt_legacy_volumes(tx, changed, service.spec)
+        mounted = with_image_volumes(spec, changed.image_volumes)
+        tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, pull_auth, now_s))
+        # The previous update's status and moves do not apply to this one, which reschedules all tasks.
+        changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
+    elif spec.labels != service.spec.labels:
+        _relabel(tx, changed)
+    return tx.update(SERVICES, update_job_runs(tx, carry_over_replicas(service, changed), service.spec))
+
+
+def _relabel(tx: Transaction, service: Service) -> None:
+    """Copy the service's labels to its current version, for future tasks to use. Running tasks are not replaced."""
+    version = tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    assert version is not None, "each service has its version"
+    tx.update(SERVICE_VERSIONS, msgspec.structs.replace(version, labels=service.spec.labels))
+
+
+def _mark_rolling_back(service: Service) -> Service:
+    """Mark a service as rolling back, so that it uses its rollback policy and its status shows a rollback."""
+    status = UpdateStatus(
+        state=UpdateState.ROLLBACK_STARTED, started_at=service.updated_at, message="rollback requested"
+    )
+    return msgspec.structs.replace(service, update_status=status)
+
+
+def task_template(spec: ServiceSpec) -> tuple[object, ...]:
+    """Return the parts of a spec that define a task. Specs with equal templates have interchangeable tasks."""
+    return (spec.task, target_ports(spec))
+
+
+def _new_version(
+    service_id: str, number: int, spec: ServiceSpec, pull_auth: RegistryAuth | None, now_s: float
+) -> ServiceVersion:
+    return ServiceVersion(
+        id=version_id(service_id, number),
+        service_id=service_id,
+        number=number,
+        name=spec.name,
+        labels=spec.labels,
+        task=spec.task,
+        ports=target_ports(spec),
+        created_at=now_s,
+        pull_auth=pull_auth,
+    )

@@ -1,0 +1,261 @@
+"""The next step of a deploy that is applying its services. Pure.
+
+Each step is chosen from the store alone, so any leader can continue. Here `web` depends on `db`, and `old` is pruned:
+
+    db is kept                 its spec is unchanged
+    web is updated             the deploy waits for its hook, if `worker` depends on it
+    worker is updated          the deploy waits for the verdicts on all three
+    old is removed             only now, unless one of the others needed its port or its data
+
+A bad verdict on a changed service stops the deploy. If that service returns, so do the others: see `undoing.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.deploys import backing_up
+from swarmpy.manager.deploys.results import ServiceResult
+from swarmpy.manager.deploys.steps import DeployState, Step, Write, undoing, with_events, with_run
+from swarmpy.manager.deploys.undoing import reason_to_stay
+from swarmpy.manager.policy.restore_points import stack_deploys
+from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
+from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.release_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
+from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import FailureAction, UpdateOrder
+from swarmpy.model.task_counts import count_tasks
+from swarmpy.stack.plan import (
+    RESTART_TIMEOUT_S,
+    STOP_MARGIN_S,
+    DeployAction,
+    DeployStep,
+    must_not_overlap,
+    without_ports,
+)
+
+_KINDS: Final = {
+    DeployAction.CREATE: DeployEventKind.CREATED,
+    DeployAction.UPDATE: DeployEventKind.UPDATED,
+    DeployAction.RETRY: DeployEventKind.RETRIED,
+    DeployAction.KEEP: DeployEventKind.KEPT,
+}
+
+
+def next_step(state: DeployState) -> Step:
+    for earlier in stack_deploys(state.view, state.deploy.stack):
+        if (
+            earlier.is_active
+            and earlier.run
+            and earlier.run.phase is DeployPhase.UNDOING
+            and state.deploy.follows(earlier)
+        ):
+            return state.waiting(
+                f"waits until deploy {earlier.number} has restored the services that it removed", blocks_detach=True
+            )
+    if (backup := backing_up.next_step(state)) is not None:
+        return backup
+    pending = set(state.pending)
+    results = {entry.name: state.judge(entry.name) for entry in state.deploy.services if entry.name not in pending}
+    if (stopped := _stop_on_failure(state, results)) is not None:
+        return stopped
+    if state.pending:
+        return _keep_unchanged(state) or _apply(state, state.plan(state.pending[0]))
+    if unfinished := [name for name, found in results.items() if _is_open(state, name, found)]:
+        awaited = tuple(name for name in unfinished if _awaits_user(state.service(name)))
+        return state.waiting(f"waits for {_some(unfinished)}", awaited if len(awaited) == len(unfinished) else ())
+    if failed := [name for name, found in results.items() if found.result is DeployResult.FAILED]:
+        return _failed(state, failed, results[failed[0]].message)
+    return _remove_unused(state) or replace(state.ended(DeployResult.SUCCEEDED, ""), is_submitted=True)
+
+
+def remaining_removals(state: DeployState) -> list[Service]:
+    """Return the pruned services that the deploy has not removed yet."""
+    return list(filter(None, map(state.service, state.run.pruned)))
+
+
+def _stop_on_failure(state: DeployState, results: Mapping[str, ServiceResult]) -> StackDeploy | None:
+    def having(result: DeployResult) -> list[str]:
+        return [name for name, found in results.items() if found.result is result]
+
+    if undone := having(DeployResult.ROLLED_BACK):
+        return undoing(state.deploy, results[undone[0]].message, state.now_s, tuple(undone))
+    for name in having(DeployResult.SUPERSEDED):
+        return state.ended(DeployResult.SUPERSEDED, results[name].message)
+    changed = (name for name in having(DeployResult.FAILED) if state.latest[name].kind is not DeployEventKind.KEPT)
+    failed = [name for name in changed if not _is_open(state, name, results[name])]
+    if not failed:
+        return None
+    if any(_takes_others_back(state, name) for name in failed):
+        return undoing(state.deploy, results[failed[0]].message, state.now_s, tuple(failed))
+    return _failed(state, failed, results[failed[0]].message)
+
+
+def _is_open(state: DeployState, name: str, found: ServiceResult) -> bool:
+    """Return whether a service has no result yet, or has failed and is about to be rolled back."""
+    service = state.service(name)
+    if found.result is not DeployResult.FAILED or service is None:
+        return found.result is DeployResult.IN_PROGRESS
+    return is_rolling_out(service) and service.update_policy.failure_action is FailureAction.ROLLBACK
+
+
+def _takes_others_back(state: DeployState, name: str) -> bool:
+    """Return whether a failed service that has no earlier version to return to undoes the deploy."""
+    service = state.service(name)
+    if service is None or not any(row.before is not None for row in state.staged.values() if row.name != name):
+        return False
+    if service.spec.mode.kind.is_job:
+        return service.has_safe_defaults
+    return state.latest[name].kind is DeployEventKind.CREATED and not reason_to_stay(state, service)
+
+
+def _failed(state: DeployState, names: Sequence[str], message: str) -> StackDeploy:
+    """End the deploy. If it has nothing left to change, it still succeeds once its services recover."""
+    deploy = DeployState(state.view, with_run(state.deploy, failed=tuple(names)), state.now_s).ended(
+        DeployResult.FAILED, message
+    )
+    is_complete = not state.pending and not remaining_removals(state)
+    return replace(deploy, is_submitted=True, ended_at=0.0) if is_complete else deploy
+
+
+def _keep_unchanged(state: DeployState) -> StackDeploy | None:
+    """Pass over the next services at once, as long as they need no write."""
+    kept: dict[str, Service] = {}
+    events = []
+    for name in state.pending:
+        step = state.plan(name)
+        if step.action is not DeployAction.KEEP or step.service is None or state.desired(name).auth is not None:
+            break
+        kept[name] = step.service
+        events.append(DeployEvent(DeployEventKind.KEPT, name, step.service.id, step.reason))
+    if not kept:
+        return None
+    entries = (
+        DeployedService(entry.name, service.spec_version, service.spec_revision, entry.is_changed)
+        if (service := kept.get(entry.name)) is not None
+        else entry
+        for entry in state.deploy.services
+    )
+    return replace(with_events(state.deploy, state.now_s, *events), services=tuple(entries))
+
+
+def _apply(state: DeployState, step: DeployStep) -> Step:
+    assert step.spec is not None
+    event = DeployEvent(_KINDS[step.action], step.name, step.service.id if step.service else "", step.reason)
+    if step.action is DeployAction.KEEP:
+        assert step.service is not None
+        return Write(event, step.service.spec)  # only to store the credentials
+    if (first := _wait_for_dependencies(state, step) or _make_way(state, step.name, step.spec)) is not None:
+        return first
+    claims = RouteClaims()
+    claims.add(step.name, step.spec.routes)
+    holders = (one for one in _later_services(state) if without_conflicting_routes(one.spec, claims) is not one.spec)
+    return Write(event, step.spec, tuple(holders) if step.spec.routes else ())
+
+
+def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy | None:
+    name, service = step.name, step.service
+    if service is not None and (migration := state.waiting_for_migration(service, with_own_hook=False)):
+        return migration  # its own hook outlasts an update
+    conditions = state.desired(name).after_healthy
+    for dependency in state.dependencies(name):
+        event = state.latest.get(dependency.name)
+        is_changed = event is not None and event.kind is not DeployEventKind.KEPT
+        awaited = (dependency.name,) if _awaits_user(dependency) else ()
+        waiting = f"waits for {dependency.name}, which {name} depends on"
+        if awaits_hook(dependency) or (dependency.name in conditions and not is_ready(state, dependency)):
+            found = state.judge_current(dependency)
+            is_busy = is_rolling_out(dependency) or awaits_hook(dependency) or dependency.spec.mode.kind.is_job
+            if service is not None and not (is_changed or is_busy or awaited):
+                continue  # it was down before this deploy, which may be the fix
+            if found.result is DeployResult.FAILED and not _is_open(state, dependency.name, found):
+                return _failed(state, [dependency.name], found.message)
+            if awaits_hook(dependency):
+                waiting = f"waits for the before-update command of {dependency.name}, which {name} depends on"
+            return state.waiting(waiting, awaited, blocks_detach=awaits_hook(dependency))
+        # A good version that cannot reach its database would exit, and be rolled back.
+        is_protected = service is not None and service.has_safe_defaults and not state.has_waited(RESTART_TIMEOUT_S)
+        if is_protected and not awaited and _is_restarted(dependency, event) and not is_ready(state, dependency):
+            return state.waiting(waiting)
+    return None
+
+
+def _is_restarted(service: Service, event: DeployEvent | None) -> bool:
+    """Return whether the deploy may have left a service without a running task for now."""
+    kind, is_stop_first = event and event.kind, service.update_policy.order is UpdateOrder.STOP_FIRST
+    is_interrupted = kind is DeployEventKind.CREATED or (kind is DeployEventKind.UPDATED and is_stop_first)
+    return is_interrupted and not service.spec.mode.kind.is_job
+
+
+def is_ready(state: DeployState, service: Service) -> bool:
+    """Return whether all replicas run the current version. Dependents need not wait for its verdict."""
+    if state.judge_current(service).result is DeployResult.SUCCEEDED:
+        return True
+    if service.spec.mode.kind.is_job or awaited_action(service) is not ReleaseAction.NONE:
+        return False
+    view = state.view
+    tasks = [task for task in view.find(TASKS, "service_id", service.id) if task.is_wanted]
+    counts = count_tasks(service, tasks, lambda node_id: view.get(NODES, node_id), lambda: view.all(NODES))
+    is_current = all(task.spec_version == service.spec_version and not task.is_initializing for task in tasks)
+    return is_current and counts.ready >= counts.desired and not service.update_status.state.is_paused
+
+
+def _awaits_user(service: Service | None) -> bool:
+    if service is None or (action := awaited_action(service)) is ReleaseAction.NONE:
+        return False
+    return action is ReleaseAction.RESUME or not awaits_verdict(service)
+
+
+def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:
+    """Return the next step that frees the ports and the data which a spec needs."""
+    ports = [port for port in spec.endpoint.ports if port.published]
+    is_new = state.service(name) is None
+    for holder in _later_services(state):
+        released = without_ports(holder.spec, ports)
+        if holder.name in state.run.pruned:
+            if released is not None or must_not_overlap(holder, spec, is_new=is_new and state.is_running(holder.id)):
+                return removal(state, holder, successor=name)
+        elif released is not None:
+            note = f"its port moves to {name}"
+            return Write(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, name), released)
+    for event in state.latest.values():
+        if event.kind is DeployEventKind.REMOVED and state.is_running(event.service_id):
+            before = state.staged[event.name].before
+            assert before is not None
+            if not state.has_waited(before.task.container.stop_grace_period_s + STOP_MARGIN_S):
+                return state.waiting(f"waits for {event.name} to stop", blocks_detach=True)
+            message = f"{event.name} has not stopped, so {name} cannot take its place: see `swarmpy node ls`"
+            return undoing(state.deploy, message, state.now_s)
+    return None
+
+
+def removal(state: DeployState, service: Service, successor: str = "") -> Step:
+    removed = DeployEvent(DeployEventKind.REMOVED, service.name, service.id, successor=successor)
+    return state.waiting_for_migration(service, with_own_hook=True) or Write(removed)
+
+
+def _later_services(state: DeployState) -> Iterator[Service]:
+    """Yield the services that the deploy changes or removes after the next one."""
+    yield from filter(None, map(state.service, state.pending[1:]))
+    yield from remaining_removals(state)
+
+
+def _remove_unused(state: DeployState) -> Step | None:
+    for service in remaining_removals(state):
+        return removal(state, service)
+    done = {(event.note, event.name) for event in state.run.events if event.kind is DeployEventKind.PRUNED}
+    for unused in state.run.unused:
+        if (unused.noun, unused.name) not in done:
+            return Write(DeployEvent(DeployEventKind.PRUNED, unused.name, note=unused.noun))
+    return None
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names) if len(names) <= 3 else f"{', '.join(names[:3])} and {len(names) - 3} more"

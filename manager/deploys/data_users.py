@@ -1,0 +1,67 @@
+"""The services of a stack that may use another service's data. Pure.
+
+An application may have its database's address in a file that the managers cannot read, so a common network is enough.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarmpy.manager.store.tables import NETWORKS, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.helper_services import is_helper
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.network import NONE
+from swarmpy.model.restore_point import SavedService
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.update_defaults import is_database
+
+
+def stack_services(view: StoreView, stack: str) -> list[Service]:
+    services = (service for service in view.find(SERVICES, "stack", stack) if service.stack == stack)
+    return sorted((service for service in services if not is_helper(service.name)), key=lambda service: service.name)
+
+
+class DataUsers:
+    def __init__(self, view: StoreView, services: Iterable[SavedService]) -> None:
+        self._view, self._after = view, {service.name: service.after for service in services}
+        self._dependencies: dict[str, set[str]] = {}
+
+    def may_use(self, user: ServiceSpec, owner: Service) -> bool:
+        """Return whether the tasks of a spec may change the data of a service, in its files or through its server."""
+        sources = {mount.source for mount in writable_mounts(owner.effective_spec.task)}
+        if user.name == owner.name or any(mount.source in sources for mount in writable_mounts(user.task)):
+            return True
+        if is_database(user) or user.name in self.dependencies(owner.name):
+            return False
+        return owner.name in self.dependencies(user.name) or bool(self._networks(user) & self._networks(owner.spec))
+
+    def clients(self, owner: Service) -> list[Service]:
+        """Return the other services, of any stack, that may change a service's data."""
+        others = (
+            service for service in self._view.all(SERVICES) if service.id != owner.id and not is_helper(service.name)
+        )
+        clients = (service for service in others if self.may_use(service.effective_spec, owner))
+        return sorted(clients, key=lambda service: service.name)
+
+    def has_running_client(self, owner: Service) -> bool:
+        """Return whether a client of a service has a task that runs, or is about to."""
+        tasks = (task for client in self.clients(owner) for task in self._view.find(TASKS, "service_id", client.id))
+        return any(task.occupies_node or (task.is_wanted and not task.state.is_stopped) for task in tasks)
+
+    def dependencies(self, name: str) -> set[str]:
+        """Return the names of the services that a service depends on, even indirectly."""
+        if name not in self._dependencies:
+            reached = self._dependencies[name] = set[str]()
+            unread = [name]
+            while unread:
+                added = set(self._after.get(unread.pop(), ())) - reached
+                reached |= added
+                unread += added
+        return self._dependencies[name]
+
+    def _networks(self, spec: ServiceSpec) -> set[str]:
+        """Return the names of a spec's networks. A stored spec refers to them by id, and a staged spec by name."""
+        rows = ((attachment.target, self._view.get(NETWORKS, attachment.target)) for attachment in spec.task.networks)
+        return {target if row is None else row.name for target, row in rows} - {NONE}

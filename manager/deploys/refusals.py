@@ -1,0 +1,36 @@
+"""What a deploy does when one of its writes is refused. Pure."""
+
+from __future__ import annotations
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.deploys import restoring
+from swarmpy.manager.deploys.applying import remaining_removals, removal
+from swarmpy.manager.deploys.steps import MAX_MESSAGE_LENGTH, DeployState, Step, Write, undoing, with_events
+from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
+from swarmpy.model.deploys import DeployResult
+from swarmpy.reasons import Reason
+
+
+def after_refusal(state: DeployState, write: Write, error: SwarmError) -> Step:
+    """Return the step after a refused write. The error may quote a spec, so it is kept out of the message."""
+    event, deploy, now_s = write.event, state.deploy, state.now_s
+    detail = error.message[:MAX_MESSAGE_LENGTH]
+    refused = DeployEvent(DeployEventKind.REFUSED, event.name, note=detail)
+    cause = detail if error.code is Code.UNAUTHENTICATED else "the managers refused the change"
+    if event.kind is DeployEventKind.PRUNED:  # another service may still use it
+        warnings = [] if error.code is Code.NOT_FOUND else [DeployEvent(DeployEventKind.WARNING, "", note=detail)]
+        return with_events(deploy, now_s, event, *warnings)
+    if state.run.phase is DeployPhase.RESTORING:  # it is tried once more, after the other services
+        if any(earlier.kind is refused.kind and earlier.name == event.name for earlier in state.run.events):
+            return restoring.failed(state, f"{event.name} could not be restored: {cause}", has_swapped=True)
+        return with_events(deploy, now_s, refused)
+    if state.run.phase is DeployPhase.UNDOING:
+        note = f"could not be {'deployed again' if event.kind is DeployEventKind.REAPPLIED else 'restored'}: {cause}"
+        if event.kind is DeployEventKind.REAPPLIED:
+            return state.ended(DeployResult.FAILED, f"{deploy.message}; {event.name} {note}", refused)
+        return with_events(deploy, now_s, refused, DeployEvent(DeployEventKind.STAYED, event.name, note=note))
+    if error.reason == Reason.QUOTA_EXCEEDED and state.pending and (pruned := remaining_removals(state)):
+        return removal(state, pruned[0], successor=event.name)
+    if not state.pending:  # a removal, after all new versions have proved good
+        return state.ended(DeployResult.FAILED, f"{event.name} could not be removed: {cause}", refused)
+    return undoing(with_events(deploy, now_s, refused), f"{event.name}: {cause}", now_s)

@@ -1,0 +1,190 @@
+"""The steps of a deploy that the leader carries out, and the state from which they are chosen. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.deploys.results import ServiceResult, find_service, judge_service
+from swarmpy.manager.policy.restored_policy import newest_payload
+from swarmpy.manager.store.tables import SERVICES, STAGED_SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.deploy_report import lasting_changes
+from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DesiredService, StagedService
+from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.hook import HookState
+from swarmpy.model.service import Service
+from swarmpy.model.spec import FileReference, ServiceSpec
+from swarmpy.model.states import TaskState
+from swarmpy.stack.plan import DeployAction, DeployStep, plan_service
+
+MAX_WAIT_S: Final = 86_400.0
+"""How long a deploy waits for anything but the user."""
+MAX_MESSAGE_LENGTH: Final = 1000
+
+
+@dataclass(frozen=True)
+class Write:
+    """A change of the stack, which the leader makes with the author's rights. The kind of `event` says which.
+
+    Attributes:
+        spec: the spec to store, except for a removal.
+        route_holders: the services that give up their routes in the same transaction.
+    """
+
+    event: DeployEvent
+    spec: ServiceSpec | None = None
+    route_holders: tuple[Service, ...] = ()
+
+
+Step = Write | StackDeploy | Callable[[Transaction], StackDeploy]
+"""A write, or else the deploy's row as it should be. That is the stored row while there is nothing to do.
+
+A callable step makes the leader's own writes to other rows, and returns the deploy's row.
+"""
+
+
+class DeployState:
+    """One running deploy in one view of the store. Like the view, it is valid until the next await."""
+
+    def __init__(self, view: StoreView, deploy: StackDeploy, now_s: float) -> None:
+        assert deploy.run is not None
+        self.view, self.deploy, self.run, self.now_s = view, deploy, deploy.run, now_s
+        self.latest = self.run.latest_events()
+        self._entries = {entry.name: entry for entry in deploy.services}
+
+    @cached_property
+    def staged(self) -> dict[str, StagedService]:
+        return {row.name: row for row in self.view.find(STAGED_SERVICES, "deploy_id", self.deploy.id)}
+
+    @cached_property
+    def pending(self) -> list[str]:
+        """The names of the services whose turn has not come, in order."""
+        latest = self.latest
+        return [name for name in self._entries if name not in latest or latest[name].kind is DeployEventKind.RELEASED]
+
+    def desired(self, name: str) -> DesiredService:
+        desired = self.staged[name].desired
+        assert desired is not None, "a deploy is committed only once all its services are staged"
+        return desired
+
+    def desired_spec(self, name: str) -> ServiceSpec:
+        """Return a service's staged spec, with the secrets and configs that have been rotated since."""
+        spec = self.desired(name).spec
+
+        def newest(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
+            return tuple(
+                replace(one, payload=newest_payload(self.view, one) or one.payload)
+                if one.payload and not one.archive_part
+                else one
+                for one in references
+            )
+
+        container = spec.task.container
+        container = replace(container, secrets=newest(container.secrets), configs=newest(container.configs))
+        return replace(spec, task=replace(spec.task, container=container))
+
+    def service(self, name: str) -> Service | None:
+        return find_service(self.view, self.deploy.stack, name)
+
+    def plan(self, name: str) -> DeployStep:
+        """Return what would bring a service from its present state to the desired one."""
+        service = self.service(name)
+        tasks = self.view.find(TASKS, "service_id", service.id) if service is not None else ()
+        return plan_service(self.desired_spec(name), service, tasks)
+
+    def dependencies(self, name: str) -> list[Service]:
+        """Return the services that a service depends on, even indirectly."""
+        names = [name]
+        for dependent in names:  # the list grows while it is read
+            if (row := self.staged.get(dependent)) is not None and row.desired is not None:
+                names += [other for other in row.desired.after if other not in names]
+        return list(filter(None, map(self.service, names[1:])))
+
+    def judge(self, name: str) -> ServiceResult:
+        """Return the result of the version that the deploy has stored or kept."""
+        return judge_service(self.view, self.deploy, self._entries[name], self.service(name), self.now_s)
+
+    def judge_current(self, service: Service) -> ServiceResult:
+        entry = DeployedService(service.name, service.spec_version)
+        return judge_service(self.view, self.deploy, entry, service, self.now_s)
+
+    def is_running(self, service_id: str, spec_version: int | None = None) -> bool:
+        """Return whether any task of a service, or of one of its versions, has yet to be seen to stop."""
+        tasks = self.view.find(TASKS, "service_id", service_id)
+        return any(task.occupies_node and spec_version in (None, task.spec_version) for task in tasks)
+
+    def waiting_for_migration(self, service: Service, *, with_own_hook: bool) -> StackDeploy | None:
+        """Return the deploy as it waits, if a change of a service would cut a job or a before-update command short.
+
+        Those of its dependents count while it works. If it does not, they may be waiting for this very change.
+        """
+        is_up = any(task.is_endpoint for task in self.view.find(TASKS, "service_id", service.id))
+        migrating = [other for other in self._migrating if is_up and service in self.dependencies(other.name)]
+        if service in self._migrating and (with_own_hook or service.spec.mode.kind.is_job):
+            migrating.append(service)
+        for other in migrating:
+            if other.spec.mode.kind.is_job:
+                return self.waiting(
+                    f"waits for the running job {other.name}; `swarmpy service rm {other.name}` would stop it"
+                )
+            return self.waiting(f"waits for the before-update command of {other.name}")
+        return None
+
+    @cached_property
+    def _migrating(self) -> list[Service]:
+        def is_migrating(service: Service) -> bool:
+            if not service.spec.mode.kind.is_job:
+                return service.hook_run is not None and service.hook_run.state is HookState.RUNNING
+            tasks = self.view.find(TASKS, "service_id", service.id) if service.spec.mode.schedule is None else ()
+            return any(task.is_wanted and task.state is TaskState.RUNNING for task in tasks)
+
+        return list(filter(is_migrating, self.view.find(SERVICES, "stack", self.deploy.stack)))
+
+    def has_waited(self, duration_s: float) -> bool:
+        return self.now_s >= self.deploy.updated_at + duration_s
+
+    def waiting(self, waits_for: str, awaited: tuple[str, ...] = (), *, blocks_detach: bool = False) -> StackDeploy:
+        """Return the deploy as it waits, or as it gives up."""
+        if not awaited and not self.run.awaited and self.has_waited(MAX_WAIT_S):
+            return self.ended(DeployResult.FAILED, f"it was given up after a day: it still {waits_for}")
+        since = self.now_s if self.run.awaited and not awaited else self.deploy.updated_at
+        deploy = with_run(self.deploy, waits_for=waits_for, awaited=awaited, blocks_detach=blocks_detach)
+        return replace(deploy, updated_at=since)
+
+    def ended(self, result: DeployResult, message: str, *events: DeployEvent) -> StackDeploy:
+        """Return the deploy with its final result. The message gains the services that a failure leaves changed."""
+        changes = (name for name in self.pending if self.plan(name).action is not DeployAction.KEEP)
+        skipped = [DeployEvent(DeployEventKind.SKIPPED, name) for name in changes if name not in self.latest]
+        deploy = with_events(self.deploy, self.now_s, *events, *skipped)
+        assert deploy.run is not None
+        if result in (DeployResult.FAILED, DeployResult.ROLLED_BACK):
+            lasting = [name for name in lasting_changes(deploy.run) if name not in self.run.failed]
+            message += f"; still changed: {', '.join(lasting)}" if lasting else ""
+        return finished(deploy, result, message, self.now_s)
+
+
+def with_run(deploy: StackDeploy, **fields: Any) -> StackDeploy:
+    assert deploy.run is not None
+    return replace(deploy, run=replace(deploy.run, **fields))
+
+
+def with_events(deploy: StackDeploy, now_s: float, *events: DeployEvent) -> StackDeploy:
+    assert deploy.run is not None
+    return replace(with_run(deploy, events=(*deploy.run.events, *events), waits_for="", awaited=()), updated_at=now_s)
+
+
+def undoing(deploy: StackDeploy, message: str, now_s: float, failed: tuple[str, ...] = ()) -> StackDeploy:
+    """Return a deploy that makes no more of its changes, and takes back those that it has made."""
+    deploy = with_run(with_events(deploy, now_s), phase=DeployPhase.UNDOING, failed=failed)
+    return replace(deploy, message=message[:MAX_MESSAGE_LENGTH])
+
+
+def finished(deploy: StackDeploy, result: DeployResult, message: str, now_s: float) -> StackDeploy:
+    deploy = with_run(deploy, phase=DeployPhase.DONE, waits_for="", awaited=()) if deploy.run else deploy
+    return replace(deploy, result=result, message=message[:MAX_MESSAGE_LENGTH], ended_at=now_s)

@@ -1,0 +1,210 @@
+"""The next step of a deploy that has failed or was canceled, and takes back its changes. Pure.
+
+Changes are undone in reverse order, so a port, a route or a volume is free again before its former user gets it back.
+Here `site` was to replace `web` on the same volume, and crashes:
+
+    applied                     undone
+    worker is updated           site is removed, and the deploy waits until it has stopped
+    web is removed              web is created again from the spec that was kept
+    site is created             worker is rolled back
+
+The deploy then waits for the verdicts on the restored versions. A service whose old version fails too, as it may after
+a migration, gets the new one again, once.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.deploys.results import superseded_spec
+from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events
+from swarmpy.manager.policy.history import spec_digest
+from swarmpy.manager.policy.restore_points import stack_deploys
+from swarmpy.manager.policy.undo import rerun_reason
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.model.deploy_run import DeployEvent, DeployEventKind
+from swarmpy.model.deploys import DeployResult, StackDeploy
+from swarmpy.model.hook import HookState
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import FailureAction, enum_name
+from swarmpy.model.template import lasting_template
+from swarmpy.model.update_defaults import has_new_image_for_data, omitted_paths
+from swarmpy.stack.plan import STOP_MARGIN_S, takes_data
+
+_RETURNED: Final = (DeployEventKind.ROLLED_BACK, DeployEventKind.RECREATED)
+_UNMOVED: Final = (DeployEventKind.KEPT, DeployEventKind.RETRIED, DeployEventKind.RELEASED)
+"""After these, a service still has the tasks that ran beside any removed one."""
+_SETTLED: Final = (*_RETURNED, DeployEventKind.DISCARDED, DeployEventKind.STAYED, DeployEventKind.REAPPLIED)
+
+
+def next_step(state: DeployState) -> Step:
+    for event in reversed(state.latest.values()):
+        if event.kind not in _SETTLED and (step := _undo(state, event)) is not None:
+            return step
+    deploys = stack_deploys(state.view, state.deploy.stack)
+    if later := next((other for other in deploys if other.is_active and other.follows(state.deploy)), None):
+        return state.ended(DeployResult.SUPERSEDED, later.summary)
+    return _await_restored_versions(state)
+
+
+def _await_restored_versions(state: DeployState) -> Step:
+    returned = [event for event in state.latest.values() if event.kind in (*_RETURNED, DeployEventKind.REAPPLIED)]
+    failing = []
+    for event in returned:
+        if (service := state.service(event.name)) is None:
+            continue
+        if event.kind is DeployEventKind.REAPPLIED and state.judge(event.name).result is DeployResult.ROLLED_BACK:
+            return with_events(state.deploy, state.now_s, replace(event, kind=DeployEventKind.ROLLED_BACK, note=""))
+        result = state.judge_current(service).result
+        if result is DeployResult.IN_PROGRESS:
+            return state.waiting(f"waits for the restored version of {event.name}")
+        if result is DeployResult.FAILED and _may_go_forward(state, service):
+            note = "got its new version again, because the old one failed too"
+            reapplied = DeployEvent(DeployEventKind.REAPPLIED, event.name, service.id, note)
+            return Write(reapplied, replace(state.desired_spec(event.name), mode=service.spec.mode))
+        failing += [event.name] if result is DeployResult.FAILED else []
+    message = state.deploy.message + (f"; still failing: {', '.join(failing)}" if failing else "")
+    is_back = bool(returned) and not failing and all(event.kind in _RETURNED for event in returned)
+    return state.ended(DeployResult.ROLLED_BACK if is_back else DeployResult.FAILED, message)
+
+
+def reason_to_stay(state: DeployState, service: Service) -> str:
+    """Return why an undo leaves a service as the deploy made it; empty if it does not."""
+    spec, before = service.spec, _replaced_spec(state, service)
+    if before is not None and (reason := rerun_reason(state.view, service, before)):
+        return reason
+    if not service.has_safe_defaults or "update.failure_action" not in omitted_paths(spec):
+        action = spec.update.failure_action
+        return "" if action is FailureAction.ROLLBACK else f"its failure action is {enum_name(action)}"
+    if before is None or not has_new_image_for_data(before, spec) or not _has_started(state, service):
+        return ""
+    if writable_mounts(service.effective_spec.task):
+        return "its new image has started on its data, and may have migrated it"
+    owners = (one for one in state.dependencies(service.name) if writable_mounts(one.effective_spec.task))
+    if service.name not in state.run.failed and (owner := next(owners, None)) is not None:
+        return f"its new image has started on the data of {owner.name}, and may have migrated it"
+    return ""
+
+
+def _undo(state: DeployState, event: DeployEvent) -> Step | None:
+    """Return the step that takes back the deploy's changes of one service; None if it has made none."""
+    if event.kind is DeployEventKind.REMOVED:
+        return _recreate(state, event)
+    if (service := state.service(event.name)) is None:
+        return None
+    if event.kind is DeployEventKind.CREATED:
+        return _discard(state, event, service)
+    staged, before = state.staged[event.name], _replaced_spec(state, service)
+    has_released = any(one.kind is DeployEventKind.RELEASED and one.name == event.name for one in state.run.events)
+    rolled_back = DeployEvent(DeployEventKind.ROLLED_BACK, event.name, service.id)
+    if event.kind is not DeployEventKind.RELEASED and state.judge(event.name).result is DeployResult.ROLLED_BACK:
+        # Its own rollback knows neither of the ports that it gave up, nor of a deploy that this one has superseded.
+        is_halfway = before is not None and lasting_template(before) != lasting_template(service.spec)
+        if has_released or (is_halfway and not reason_to_stay(state, service)):
+            return Write(rolled_back, before)
+        return with_events(state.deploy, state.now_s, rolled_back)
+    if before is None:
+        return None
+    if staged.digest and staged.digest != spec_digest(service.spec):
+        if _has_spec(service, before):  # a user has rolled it back
+            return with_events(state.deploy, state.now_s, rolled_back)
+        return _stays(state, event, "it has been changed since")
+    if event.kind is not DeployEventKind.RELEASED and (reason := reason_to_stay(state, service)):
+        return _stays(state, event, reason)
+    is_scaled = staged.digest and service.spec.mode.replicas != staged.replicas
+    restored = replace(before, mode=service.spec.mode) if is_scaled else before
+    return state.waiting_for_migration(service, with_own_hook=True) or Write(rolled_back, restored)
+
+
+def _discard(state: DeployState, event: DeployEvent, service: Service) -> Step:
+    if _is_one_off(service.spec):
+        return _stays(state, event, "it is a job")
+    if reason := reason_to_stay(state, service):
+        return _stays(state, event, reason)
+    has_replaced = _predecessors(state, event.name) or any(one.successor == event.name for one in state.run.events)
+    if event.name in state.run.failed and not has_replaced:
+        return _stays(state, event, "it replaced nothing, and its logs show why it failed")
+    discarded = Write(DeployEvent(DeployEventKind.DISCARDED, event.name, service.id))
+    return state.waiting_for_migration(service, with_own_hook=True) or discarded
+
+
+def _recreate(state: DeployState, event: DeployEvent) -> Step:
+    """Create a removed service again, once neither it nor a successor can still be running."""
+    before = state.staged[event.name].before
+    assert before is not None
+    if _is_one_off(before):
+        return _stays(state, event, "it is a job, which would run again", "removed")
+    running, grace_s = [event.name] if state.is_running(event.service_id) else [], _grace_s(before)
+    for successor in state.latest.values():
+        if event.name not in _predecessors(state, successor.name) or successor.kind in _UNMOVED:
+            continue
+        service = state.service(successor.name)
+        if service is not None and successor.kind is not DeployEventKind.ROLLED_BACK:
+            return _stays(state, event, f"{successor.name} has taken its place", "removed")
+        if state.is_running(successor.service_id, None if service is None else service.spec_version - 1):
+            running.append(successor.name)
+            grace_s = max(grace_s, _grace_s(state.desired(successor.name).spec))
+    if not running:
+        # Its before-update command is an old migration. The next deploy restores the setting.
+        spec = replace(before, release=replace(before.release, before_update=None))
+        return Write(DeployEvent(DeployEventKind.RECREATED, event.name), spec)
+    if state.has_waited(grace_s + STOP_MARGIN_S):
+        return _stays(state, event, "a task that uses its data or its port has not stopped", "removed")
+    return state.waiting(f"waits for {running[-1]} to stop")
+
+
+def _predecessors(state: DeployState, name: str) -> dict[str, ServiceSpec]:
+    """Return the specs of the removed services whose place or data a service has taken, by their names."""
+    desired, found = state.staged[name].desired, {}
+    for event in (one for one in state.run.events if one.kind is DeployEventKind.REMOVED):
+        before = state.staged[event.name].before
+        if desired is not None and before is not None and (event.successor == name or takes_data(desired.spec, before)):
+            found[event.name] = before
+    return found
+
+
+def _is_one_off(spec: ServiceSpec) -> bool:
+    return spec.mode.kind.is_job and spec.mode.schedule is None
+
+
+def _grace_s(spec: ServiceSpec) -> float:
+    return spec.task.container.stop_grace_period_s
+
+
+def _stays(state: DeployState, event: DeployEvent, reason: str, how: str = "as deployed") -> StackDeploy:
+    stayed = DeployEvent(DeployEventKind.STAYED, event.name, event.service_id, f"stays {how}: {reason}")
+    return with_events(state.deploy, state.now_s, stayed)
+
+
+def _replaced_spec(state: DeployState, service: Service) -> ServiceSpec | None:
+    """Return the spec that a service had before the deploy or, for a new one, that of the service which it replaced."""
+    if service.spec_version == 1 and (predecessors := _predecessors(state, service.name)):
+        # The one with the data decides whether the new image may have migrated it.
+        return max(predecessors.values(), key=lambda before: takes_data(service.spec, before))
+    return state.staged[service.name].before or superseded_spec(state.view, state.deploy, service)
+
+
+def _may_go_forward(state: DeployState, service: Service) -> bool:
+    """Return whether a service may get its new spec again: only once, and never against a user's rollback or change."""
+    kinds = {event.kind for event in state.run.events if event.name == service.name}
+    if state.deploy.is_undone or DeployEventKind.UPDATED not in kinds or DeployEventKind.REAPPLIED in kinds:
+        return False
+    before = state.staged[service.name].before
+    is_displacing = any(map(state.service, _predecessors(state, service.name)))
+    return before is not None and _has_spec(service, before) and not is_displacing
+
+
+def _has_spec(service: Service, spec: ServiceSpec) -> bool:
+    """Return whether a service has returned to a spec. A rollback keeps the failed update's safeguards."""
+    return spec_digest(service.spec) == spec_digest(replace(spec, release=service.spec.release))
+
+
+def _has_started(state: DeployState, service: Service) -> bool:
+    """Return whether the current version's program may have run."""
+    tasks = state.view.find(TASKS, "service_id", service.id)
+    has_task = any(task.node_id and task.spec_version == service.spec_version for task in tasks)
+    return has_task or service.hook_state is not HookState.PENDING

@@ -1,0 +1,141 @@
+"""Moves leadership to a manager that reaches more of the others, while a link between two managers is cut.
+
+Raft keeps a leader for as long as it has a majority. A manager that has lost only its link to that leader then knows of
+no leader: it serves no call, and its node has no session and is marked down. With the link between 1 and 3 cut:
+
+    manager   reaches
+    1         1 2       the leader, which asks because 3 is silent
+    2         1 2 3     all that 1 reaches, and more, so it takes over
+    3           2 3
+
+Each transfer reaches strictly more managers, so the transfers terminate. The leader probes too, instead of relying on
+Raft's heartbeats: a manager with a stalled disk responds to every probe, and would be silent under any leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from typing import Any, Final, TypeAlias
+
+import grpc.aio
+import structlog
+
+from swarmpy.api.v1 import membership_pb2 as pb
+from swarmpy.api.v1 import membership_pb2_grpc, node_pb2, node_pb2_grpc
+from swarmpy.clock import Clock
+from swarmpy.manager.membership.group import RaftGroup, active_members, responsive_members
+from swarmpy.manager.membership.hand_over import hand_over
+from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import MANAGERS, NODES
+from swarmpy.model import features
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeRole
+
+# ruff: noqa: N802  # the method has the name that the proto gives it
+
+_log: Final = structlog.get_logger()
+
+POLL_INTERVAL_S: Final = 0.25
+PROBE_TIMEOUT_S: Final = 1.0
+CONFIRMATIONS: Final = 2
+"""Consecutive polls with the same result. A manager that is starting becomes reachable for one peer after another."""
+TRANSFER_PAUSE_S: Final = 30.0
+"""The minimum time between a manager's transfers, in case the successor fails or hands leadership back."""
+
+Probe: TypeAlias = Callable[[str], Coroutine[Any, Any, frozenset[int]]]
+"""Returns the members that the manager at an address reaches, including itself; none if it does not respond."""
+
+
+def managers_to_probe(nodes: Iterable[Node], status: RaftStatus) -> dict[int, str]:
+    """Return the addresses of the leader and its possible successors, by member id; none unless a voter is silent."""
+    voters = frozenset(status.conf.voters)
+    if voters <= active_members(status):
+        return {}
+    responsive = voters & responsive_members(status)
+    addresses = {}
+    for node in nodes:
+        if (manager := node.manager) is not None and manager.raft_id in responsive:
+            stays = node.spec.role is NodeRole.MANAGER and not node.is_cordoned
+            if manager.raft_id == status.member_id or (stays and manager.feature_level >= features.MANAGER_PROBES):
+                addresses[manager.raft_id] = manager.addr
+    return addresses if len(addresses) > 1 else {}
+
+
+def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]]) -> int:
+    """Return the member that reaches all the voters that the leader does, and the most others; 0 if there is none."""
+    members = frozenset(status.conf.voters)
+    voters = {member_id: members.intersection(peers) for member_id, peers in reached.items()}
+    if not (own := voters.get(status.member_id)):
+        return NO_MEMBER
+    own |= active_members(status) & members
+    better = (member_id for member_id in sorted(voters) if voters[member_id] > own)
+    return max(better, key=lambda member_id: len(voters[member_id]), default=NO_MEMBER)
+
+
+class LinkMonitor:
+    """The leader's loop. One object serves all of a manager's terms, so that the pause outlasts a transfer."""
+
+    def __init__(self, store: Store, raft: RaftGroup, clock: Clock, probe: Probe) -> None:
+        self._store, self._raft, self._clock, self._probe = store, raft, clock, probe
+        self._paused_until_s = clock.monotonic()
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        successor, count = NO_MEMBER, 0
+        while True:
+            await self._clock.sleep(max(POLL_INTERVAL_S, self._paused_until_s - self._clock.monotonic()))
+            candidate = await self._find_successor()
+            count = count + 1 if candidate == successor else 1
+            successor = candidate
+            if successor and count >= CONFIRMATIONS:
+                self._paused_until_s = self._clock.monotonic() + TRANSFER_PAUSE_S
+                count = 0
+                await hand_over(self._raft, f"member {successor} reaches managers that this one cannot", successor)
+
+    async def _find_successor(self) -> int:
+        addresses = managers_to_probe(self._store.view().find(NODES, "group", MANAGERS), self._raft.status())
+        async with asyncio.TaskGroup() as group:
+            probes = {member_id: group.create_task(self._probe(addr)) for member_id, addr in addresses.items()}
+        return better_leader(self._raft.status(), {member_id: probe.result() for member_id, probe in probes.items()})
+
+
+class LinkProber(membership_pb2_grpc.ManagerLinksServicer):
+    """The client and the server of `ProbeManagers`.
+
+    Args:
+        address: this manager's `host:port`.
+        channel: returns the channel to the manager at an address.
+    """
+
+    def __init__(self, store: Store, address: str, channel: Callable[[str], grpc.aio.Channel]) -> None:
+        self._store, self._address, self._channel = store, address, channel
+
+    async def reached_from(self, address: str) -> frozenset[int]:
+        """Return the members that the manager at an address reaches. This is the `Probe` of `LinkMonitor`."""
+        request = pb.ProbeManagersRequest()
+        if address == self._address:
+            return frozenset((await self.ProbeManagers(request, None)).member_ids)
+        stub = membership_pb2_grpc.ManagerLinksStub(self._channel(address))
+        try:
+            return frozenset((await stub.ProbeManagers(request, timeout=2 * PROBE_TIMEOUT_S)).member_ids)
+        except grpc.aio.AioRpcError as error:
+            _log.debug("manager_probe_failed", address=address, reason=error.details())
+            return frozenset()
+
+    async def ProbeManagers(self, request: pb.ProbeManagersRequest, context: Any) -> pb.ProbeManagersResponse:
+        managers = [node.manager for node in self._store.view().find(NODES, "group", MANAGERS) if node.manager]
+        async with asyncio.TaskGroup() as group:
+            checks = {manager.raft_id: group.create_task(self._responds(manager.addr)) for manager in managers}
+        return pb.ProbeManagersResponse(member_ids=[member_id for member_id, check in checks.items() if check.result()])
+
+    async def _responds(self, address: str) -> bool:
+        if address == self._address:
+            return True
+        stub = node_pb2_grpc.HealthStub(self._channel(address))
+        try:
+            await stub.Check(node_pb2.HealthRequest(), timeout=PROBE_TIMEOUT_S, wait_for_ready=True)
+        except grpc.aio.AioRpcError:
+            return False
+        return True

@@ -1,0 +1,27 @@
+"""The services that the undo of a deploy must not start again. Pure."""
+
+from __future__ import annotations
+
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.run_once import restart_policy
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import RestartCondition, TaskState
+
+
+def rerun_reason(view: StoreView, service: Service, before: ServiceSpec) -> str:
+    """Return why restoring `before` would repeat work that runs once, such as an old migration; empty if not."""
+    if service.spec.mode.kind.is_job:
+        return "it is a job, which would run again" if before.mode.schedule is None else ""
+    is_repeated = has_run_once(view, service) and before.task != service.spec.task
+    return "it runs once, and would run again" if is_repeated else ""
+
+
+def has_run_once(view: StoreView, service: Service) -> bool:
+    return any(
+        task.state is TaskState.COMPLETE
+        and not task.has_listened
+        and restart_policy(service, task).condition is not RestartCondition.ANY
+        for task in view.find(TASKS, "service_id", service.id)
+    )

@@ -1,0 +1,122 @@
+"""The leader's part in image volumes, which `swarmpy/model/image_volumes.py` describes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.store.commit import Commit
+from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.volumes.affinity import affinity_of
+from swarmpy.model import features
+from swarmpy.model.hook import is_hook_job, owner_name
+from swarmpy.model.image_volumes import (
+    MAX_IMAGE_VOLUMES,
+    add_image_volumes,
+    can_keep_volumes,
+    is_scratch,
+    own_volumes,
+    uncovering_paths,
+    with_image_volumes,
+)
+from swarmpy.model.mounts import normalize_path
+from swarmpy.model.service import Service, ServiceVersion, version_id
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+
+_MAX_PATH_LENGTH: Final = 1024
+
+
+def gets_image_volumes(view: StoreView, version: ServiceVersion) -> bool:
+    """Return whether the nodes report the data paths of a version's tasks."""
+    owner = _owner(view, version) if STACK_LABEL in version.labels else None
+    if owner is None or not owner.has_safe_defaults or cluster_level(view) < features.IMAGE_VOLUMES:
+        return False
+    return can_keep_volumes(owner.spec)
+
+
+def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx: Transaction) -> bool:
+    """Store the paths that a node has reported, and mount them in its task's version and in the current one.
+
+    The mounts let waiting tasks start, so they are added only together with the last stop of a misplaced task. Return
+    False if that takes another transaction.
+    """
+    task = tx.get(TASKS, task_id)
+    version = tx.get(SERVICE_VERSIONS, task.service_version_id) if task and task.node_id == node_id else None
+    owner = _owner(tx, version) if version is not None and gets_image_volumes(tx, version) else None
+    if version is None or owner is None:
+        return True
+    valid = (
+        path for path in paths if len(path) <= _MAX_PATH_LENGTH and path == normalize_path(path) and "{{" not in path
+    )
+    known = tuple(dict.fromkeys((*owner.image_volumes, *valid)))[:MAX_IMAGE_VOLUMES]
+    if known != owner.image_volumes:
+        tx.update(SERVICES, replace(owner, image_volumes=known))
+    changed = []
+    for key in dict.fromkeys((version.id, version_id(owner.id, owner.spec_version))):
+        before = tx.get(SERVICE_VERSIONS, key)
+        assert before is not None, "each service has its version"
+        if (mounted := add_image_volumes(before.task, owner.spec, known)) is not before.task:
+            changed.append((before, tx.update(SERVICE_VERSIONS, replace(before, task=mounted))))
+    for task in (task for before, after in changed for task in _stopped_misplaced_tasks(tx, before, after)):
+        tx.update(TASKS, task)
+        if tx.is_full:
+            for before, after in changed:
+                tx.update(SERVICE_VERSIONS, replace(after, task=before.task))
+            return False
+    return True
+
+
+def _stopped_misplaced_tasks(view: StoreView, before: ServiceVersion, version: ServiceVersion) -> Iterator[Task]:
+    """Yield, as stopped, the waiting tasks that were scheduled without knowing of their data, as after `stack rm`.
+
+    Even on the right node, they lack the replica's hostname and the check that its data is still there.
+    """
+    for task in list(view.find(TASKS, "service_id", version.service_id)):
+        is_waiting = task.is_wanted and TaskState.ASSIGNED <= task.state <= TaskState.PREPARING
+        if not is_waiting or task.spec_version != version.number:
+            continue
+        known = affinity_of(view, task, before).claims
+        if claim := next((claim for claim in affinity_of(view, task, version).latest if claim not in known), None):
+            reason = f"rescheduled to use its data ({claim.location})"
+            if is_hook_job(version.name):  # a hook's task is replaced only if it is known not to have run
+                yield replace(task, state=TaskState.REJECTED, error=reason, not_ready_reason=reason)
+            else:
+                yield replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason)
+
+
+def adopt_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec) -> Service:
+    """Return a service that keeps, as image volumes, the data volumes of release 0.5.0 that its new spec lacks."""
+    dropped = own_volumes(before).keys() - own_volumes(service.spec).keys() - uncovering_paths(service.spec.task)
+    paths = sorted(path for path in dropped if not is_scratch(path))
+    if with_image_volumes(service.spec, paths) is service.spec or cluster_level(view) < features.IMAGE_VOLUMES:
+        return service
+    return replace(service, image_volumes=tuple(dict.fromkeys((*service.image_volumes, *paths))))
+
+
+def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
+    """Yield the tasks whose version has got image volumes, or whose nodes must now start to report them."""
+    service_ids = {
+        change.after.service_id
+        for change in commit.changes_to(SERVICE_VERSIONS)
+        if change.before is not None and change.after is not None and change.before.task != change.after.task
+    }
+    for service in commit.changes_to(SERVICES):
+        if service.before and service.after and service.after.has_safe_defaults > service.before.has_safe_defaults:
+            service_ids.add(service.id)
+    for cluster in commit.changes_to(CLUSTERS):
+        if cluster.before and cluster.after and cluster.before.feature_level != cluster.after.feature_level:
+            service_ids.update(one.id for one in view.all(SERVICES) if one.stack and one.has_safe_defaults)
+    return (task for key in service_ids for task in view.find(TASKS, "service_id", key) if task.is_wanted)
+
+
+def _owner(view: StoreView, version: ServiceVersion) -> Service | None:
+    """Return the service whose volumes a version's tasks mount, which for a hook is not its own."""
+    if is_hook_job(version.name):
+        return next(iter(view.find(SERVICES, "name", owner_name(version.name))), None)
+    return view.get(SERVICES, version.service_id)

@@ -1,0 +1,64 @@
+"""The issue about data that tasks write outside their volumes, and its acknowledgement."""
+
+from functools import partial
+
+import pytest
+
+from swarmpy.errors import SwarmError
+from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.api.data_overrides import acknowledge_data
+from swarmpy.manager.store.tables import NODES, SERVICES
+from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.states import NodeState
+from swarmpy.model.stats_report import StatsReport
+from swarmpy.model.unsaved_files import UnsavedFiles
+from tests.support.api import api as control_api
+from tests.support.api import set_feature_level
+from tests.support.store import put
+
+
+@pytest.fixture
+async def api():
+    async with control_api() as harness:
+        await put(harness.store, NODES, Node("n", NodeSpec("a"), state=NodeState.READY))
+        await set_feature_level(harness, 10)
+        spec = ServiceSpec(name="web", mode=ServiceMode(replicas=0))
+        await put(harness.store, SERVICES, Service("s", spec, has_safe_defaults=True))
+        yield harness
+
+
+def reports(*files):
+    return {"n": StatsReport(unsaved_files=files)}
+
+
+def issues(api, *files):
+    return find_issues(api.store.view(), reports(*files), 0).issues
+
+
+async def test_the_issue_has_a_command_for_each_task(api):
+    running, stopped = UnsavedFiles("web", "t2", ("/my app/a.db",)), UnsavedFiles("web", "t1", ("/a.db",), (), "v")
+    (issue,) = issues(api, running, stopped, UnsavedFiles("removed", "t3", ("/a.db",)))
+    assert issue.summary == "service web has data outside its volumes"
+    assert "`swarmpy volume export --node a -o v.tar v`, `swarmpy service cp 't2:/my app' web-t2-1`" in issue.fix
+
+
+async def test_acknowledged_paths_are_not_reported_for_later_tasks(api):
+    acknowledge = partial(acknowledge_data, "web", reports(UnsavedFiles("web", "t1", ("/a.db",), ("/app/",))))
+    assert await api.store.update(acknowledge) == ["/a.db", "/app/"]
+    assert issues(api, UnsavedFiles("web", "t2", ("/a.db",), ("/app/x",))) == []
+    (issue,) = issues(api, UnsavedFiles("web", "t2", ("/a.db", "/app/new.db")))
+    assert "written /app/new.db outside" in issue.cause
+
+
+async def test_nothing_is_stored_before_all_managers_know_it(api):
+    await set_feature_level(api, 9)
+    with pytest.raises(SwarmError, match="upgrade"):
+        await api.store.update(partial(acknowledge_data, "web", reports(UnsavedFiles("web", "t", ("/a.db",)))))
+
+
+@pytest.mark.parametrize("known", [{}, {"n": StatsReport(unsaved_files=None)}])
+async def test_an_alert_does_not_end_before_the_nodes_have_reported(api, known):
+    assert "unsaved_files/s" in find_issues(api.store.view(), known, 0).undecided
+    assert "unsaved_files/s" not in find_issues(api.store.view(), reports(), 0).undecided

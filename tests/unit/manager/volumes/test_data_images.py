@@ -1,0 +1,53 @@
+"""Claims remember the image that last ran on their data, for a deploy after its service was removed."""
+
+from __future__ import annotations
+
+from swarmpy.manager.store.tables import VOLUME_CLAIMS
+from swarmpy.manager.volumes.data_moves import data_image
+from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.states import Runtime
+from swarmpy.model.volume_claim import VolumeClaim
+from tests.support.store import put
+from tests.support.users import access_api, grant, in_stack
+from tests.support.volume_swarm import database, three_nodes
+
+OLD, NEW = (f"db:latest@sha256:{letter * 64}" for letter in "ab")
+
+
+async def test_latest_image_is_found_until_the_volume_is_removed():
+    async with three_nodes() as swarm:
+        await swarm.deploy(database(image=OLD))
+        await swarm.deploy(database(image=NEW))
+        (node,) = swarm.nodes()
+        await swarm.remove("db")
+        view = swarm.store.view()
+        assert data_image(view, database(image="db")) == NEW
+        assert data_image(view, database(image="db", name="renamed")) == NEW
+        assert data_image(view, database(image="db:2")) == ""
+        await swarm.report_volumes(node)
+        assert data_image(swarm.store.view(), database(image="db")) == ""
+
+
+async def test_upgrade_records_the_image_of_the_running_task():
+    async with three_nodes(level=9) as swarm:
+        await swarm.deploy(database(image=OLD))
+        assert [claim.image for claim in swarm.store.view().all(VOLUME_CLAIMS)] == [""]
+        await swarm.set_level(10)
+        await swarm.remove("db")
+        assert data_image(swarm.store.view(), database(image="db")) == OLD
+
+
+def mounting(name, volume):
+    container = ContainerSpec(image="db", mounts=database(volume).task.container.mounts)
+    return in_stack("shop", ServiceSpec(name=name, task=TaskSpec(runtime=Runtime.CONTAINER, container=container)))
+
+
+async def test_deployer_learns_only_of_its_own_stack():
+    async with access_api() as api:
+        for stack in ("shop", "bank"):
+            await put(api.store, VOLUME_CLAIMS, VolumeClaim(stack, f"{stack}_db", 1, f"{stack}_data", "n", image=OLD))
+        client = await api.user(grant("deployer", "shop"))
+        own, foreign = mounting("db", "shop_data"), mounting("other", "bank_data")
+        assert (await client.services.check(own)).data_image == OLD
+        assert (await client.services.check(foreign)).data_image == ""
+        assert (await api.admin.services.check(foreign)).data_image == OLD
