@@ -10,7 +10,8 @@ import msgspec
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
-from swarmpy.model.endpoints import PortHistory
+from swarmpy.model.endpoints import PortHistory, SmokeTest
+from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import ServiceVersion, version_id
@@ -45,6 +46,11 @@ class Assignment(Model, frozen=True):
     container a standard input. `node_id` is the ID of the node that a service task runs on. `port_history` determines
     how long to wait for the task's ports to open (`health.port_wait`). `required_copies` identifies, by volume name,
     the data without which the task must not start. `hostname` replaces the default one, for a replica with data.
+    `keeps_files` has the node report and keep the data that the task writes outside its volumes.
+    `reports_image_volumes` asks for the paths that need a named volume (`swarmpy.model.image_volumes`).
+
+    `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other.
+    `accepts_data` means that a user has accepted the task's half initialized volumes.
     """
 
     id: str
@@ -67,6 +73,10 @@ class Assignment(Model, frozen=True):
     port_history: PortHistory | None = None
     required_copies: dict[str, VolumeCopy] = msgspec.field(default_factory=dict)
     hostname: str = ""
+    keeps_files: bool = False
+    reports_image_volumes: bool = False
+    first_start_s: float = 0.0
+    accepts_data: bool = False
 
     @property
     def task_slot(self) -> SlotId:
@@ -82,6 +92,10 @@ class Assignment(Model, frozen=True):
     def short_name(self) -> str:
         """The task's name without its ID."""
         return self.version.name if self.local else f"{self.version.name}.{self.task_slot}"
+
+    @property
+    def smoke_test(self) -> SmokeTest | None:
+        return None if self.port_history is None else self.port_history.smoke_test
 
     @property
     def must_stop(self) -> bool:
@@ -120,6 +134,10 @@ class UnresolvedAssignment:
     port_history: PortHistory | None = None
     required_copies: Mapping[str, VolumeCopy] = field(default_factory=dict)
     hostname: str = ""
+    keeps_files: bool = False
+    reports_image_volumes: bool = False
+    first_start_s: float = 0.0
+    accepts_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +218,10 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         port_history=row.port_history,
         required_copies=dict(row.required_copies),
         hostname=row.hostname,
+        keeps_files=row.keeps_files,
+        reports_image_volumes=row.reports_image_volumes,
+        first_start_s=row.first_start_s,
+        accepts_data=row.accepts_data,
     )
 
 
@@ -222,8 +244,8 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         return new
     if new.desired_state < old.desired_state:
         return None
-    # A task's spec is immutable, and the worker now owns its observed state. Keep the `withdrawn_at` from when the
-    # desired state changed, because later batches carry later revisions.
+    # A task's spec only gains image volumes, and the worker now owns its observed state. Keep the `withdrawn_at` from
+    # when the desired state changed, because later batches carry later revisions.
     withdrawn_at = old.withdrawn_at if old.must_stop and old.withdrawn_at else new.withdrawn_at
     # An empty history may only mean that the predecessor has been deleted.
     history = old.port_history if new.port_history in (None, PortHistory()) else new.port_history
@@ -234,5 +256,13 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         withdrawn_at=withdrawn_at,
         node_id=new.node_id,  # missing in records from older releases
         port_history=history or new.port_history,
+        keeps_files=old.keeps_files or new.keeps_files,  # it is sent only while the task is wanted
+        reports_image_volumes=new.reports_image_volumes,
+        version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
+        accepts_data=old.accepts_data or new.accepts_data,
     )
     return None if merged == old else merged
+
+
+def _count_image_volumes(task: Assignment) -> int:
+    return sum(map(is_image_volume, task.version.task.container.mounts))

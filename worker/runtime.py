@@ -88,6 +88,7 @@ if TYPE_CHECKING:
     from swarmpy.worker.standalone.api import ContainerApi
     from swarmpy.worker.standalone.event_feed import ContainerEventPublisher
     from swarmpy.worker.standalone.local.store import LocalNetworks
+    from swarmpy.worker.task.start_monitor import StartMonitor
 
 log = structlog.get_logger()
 
@@ -217,6 +218,8 @@ class TaskRuntime:
                     group.create_task(self.networks.run())
                 if self.image_collector is not None:
                     group.create_task(self.image_collector.run())
+                if self.containers is not None:
+                    group.create_task(self.containers.unsaved_files.run(self.runner.started_tasks))
                 if self.api is not None:
                     from swarmpy.worker.standalone.recovery import recover_execs_and_pauses, save_boot_marker
 
@@ -278,6 +281,22 @@ class TaskRuntime:
             events=self._event_feed,
             is_kept=records.exists,  # even if containerd is temporarily unavailable
             keep_log=LogCatalog(self.logs, lambda: self.runner.service_tasks()).keep,  # noqa: PLW0108  # no runner yet
+            starts=self._make_start_monitor(),
+        )
+
+    def _make_start_monitor(self) -> StartMonitor | None:
+        if self.containers is None:
+            return None
+        from swarmpy.worker.task.start_monitor import StartMonitor
+        from swarmpy.worker.volume.first_start import FirstStartRecords
+        from swarmpy.worker.volume.users import written_volumes
+
+        return StartMonitor(
+            FirstStartRecords(self.containers.volumes),
+            lambda task: written_volumes(task, self.facts()),
+            self.containers.executor.network_namespace,
+            lambda task_id: self.runner.is_live(task_id),  # noqa: PLW0108  # no runner yet
+            self._clock,
         )
 
     def _make_executors(self) -> dict[Runtime, Executor]:

@@ -130,9 +130,9 @@ class Worker:
                 f"this node cannot run containers: {machine.missing.get(Capability.CONTAINER, '')}; `swarmpy node "
                 "ps` lists the service tasks on this node"
             )
-            refused = ("Containers", "Images", "LocalNetworks", "NodeImageCopies", "VolumeData", "Volumes")
+            refused = "Containers Images LocalNetworks NodeAdoptions NodeImageCopies VolumeData Volumes"
             server.add_generic_rpc_handlers(
-                tuple(UnavailableServiceHandler(f"swarmpy.api.v1.{name}", reason) for name in refused)
+                tuple(UnavailableServiceHandler(f"swarmpy.api.v1.{name}", reason) for name in refused.split())
             )
             return
         from swarmpy.api.v1 import (
@@ -176,7 +176,8 @@ class Worker:
             await copies.release_all()
 
     def _serve_volume_data(self, server: grpc.aio.Server, parts: ContainerSubsystem) -> None:
-        from swarmpy.api.v1 import transfers_pb2_grpc
+        from swarmpy.api.v1 import adoptions_pb2_grpc, transfers_pb2_grpc
+        from swarmpy.worker.adoption.servicer import NodeAdoptionsServicer
         from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
         from swarmpy.worker.volume.transfers import VolumeTransfers
 
@@ -184,6 +185,8 @@ class Worker:
         transfers_pb2_grpc.add_VolumeDataServicer_to_server(
             VolumeDataServicer(transfers, parts.images.prefetch), server
         )
+        adoptions = NodeAdoptionsServicer(parts.volume_catalog, transfers, parts.images.prefetch, self._clock)
+        adoptions_pb2_grpc.add_NodeAdoptionsServicer_to_server(adoptions, server)
 
     def _serve_task_access(self, server: grpc.aio.Server) -> None:
         runtime, directories = self._runtime, TaskDirectories(self._node_env.state_dir / "tasks")

@@ -63,7 +63,7 @@ class VolumeSaver:
         self._api, self._volumes, self._repositories, self._policy = api, volumes, repositories, policy
         self._pause_lock, self._hostname = pause_lock, hostname
 
-    async def save(self, task_id: str) -> list[SavedBackup]:
+    async def save(self, task_id: str, pinned: Collection[str] = ()) -> list[SavedBackup]:
         """Return the backup of each volume, or raise. `task_id` is the task that runs a dump command."""
         directories = {name: await data_directory(self._volumes, name) for name in self._repositories}
         for repository in self._repositories.values():
@@ -77,7 +77,10 @@ class VolumeSaver:
         else:
             ids = await self._save_or_discard(directories)
         saved = zip(self._repositories.values(), ids, strict=True)
-        return [await repository.finish_backup(one, self._policy.keep_s) for repository, one in saved]
+        return [
+            await repository.finish_backup(snapshot_id, self._policy.keep_s, pinned)
+            for repository, snapshot_id in saved
+        ]
 
     async def _save_or_discard(self, directories: Mapping[str, Path]) -> list[str]:
         """Save the volumes' files, and confirm the snapshots once all of them are known to be complete."""

@@ -57,7 +57,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             policy = from_proto(request.policy, BackupPolicy)
             saver = VolumeSaver(api, volumes, repositories, policy, self._pause_lock, request.hostname)
             response = pb.SaveVolumesResponse()
-            for saved in await saver.save(request.task_id):
+            for saved in await saver.save(request.task_id, request.pinned):
                 fill(response.backups.add(), saved)
             return response
 

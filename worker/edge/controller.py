@@ -57,7 +57,7 @@ class EdgeController:
     Args:
         state_path: the file for the routes and certificates.
         saved_endpoints: returns the last endpoints on disk, for a start without managers.
-        on_client_waiting: called with the ID of a service that scales to zero, every second while requests wait for it.
+        on_client_waiting: called with the ID of a service that expects a task, every second while requests wait for it.
         source: returns the source address for new servers.
     """
 
@@ -302,8 +302,8 @@ class EdgeController:
             if not self._has_endpoints:
                 endpoints = EndpointTable()
                 endpoints.apply(await asyncio.to_thread(self._saved_endpoints))
-            scaling_to_zero = {key for key, service in endpoints.services.items() if service.scales_to_zero}
-            desired = desired_contents(table, endpoints.backends, current, scaling_to_zero, self._unresponsive)
+            expecting_task = {key for key, service in endpoints.services.items() if service.expects_task}
+            desired = desired_contents(table, endpoints.backends, current, expecting_task, self._unresponsive)
             await self._sync_certificates(state)  # first, because the maps make the health check pass
             await self._api.execute(plan_commands(current, desired, self._source()))
             if avoided := _newly_avoided(current, desired, endpoints):

@@ -99,14 +99,14 @@ def desired_contents(
     table: RouteTable,
     backends: Callable[[str], Sequence[Backend]],
     current: Contents,
-    scaling_to_zero: Container[str] = (),
+    expecting_task: Container[str] = (),
     unresponsive: Container[tuple[str, int]] = (),
 ) -> Contents:
     """Return what HAProxy should contain. Servers that are no longer needed stay, disabled, to finish their requests.
 
     Args:
         backends: returns the backends of a service.
-        scaling_to_zero: the IDs of the services that a waiting request wakes.
+        expecting_task: the IDs of the services whose requests wait longer; see `ServiceEndpoint.expects_task`.
         unresponsive: the addresses and ports of tasks on lost nodes, on which no request may be retried.
     """
     slots = _assign_slots(table, current)
@@ -128,7 +128,7 @@ def desired_contents(
             if one.max_latency_s:
                 latency[route_id] = str(math.ceil(one.max_latency_s * 1000))
         if not targets:
-            waiting[route_id] = route.service_id if route.service_id in scaling_to_zero else PRESENT
+            waiting[route_id] = route.service_id if route.service_id in expecting_task else PRESENT
     # A request that is retrying a crashed task would fail at once in an empty backend. So a route's last servers stay
     # enabled until it has new ones; new requests wait, and do not reach them.
     last = (server for server, on in current.servers.items() if on and server.route_id in waiting)

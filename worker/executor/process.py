@@ -150,6 +150,9 @@ class ProcessExecutor:
             return await find_started_process(host, assignment.id)
         return StartedProcess(started.pid, started.start_time)
 
+    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+        return ()
+
     def stop_signal(self, assignment: Assignment) -> int:
         return signal_number(assignment.version.task.container.stop_signal)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.errors import invalid
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.linux.signals import name_of, parse_signal
 from swarmpy.model.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
@@ -56,10 +56,22 @@ def signal_number(text: str) -> int:
 
 @dataclass(frozen=True, slots=True)
 class StartedProcess:
-    """A started process. `start_time` (clock ticks since boot) guards against PID reuse."""
+    """A started process. `start_time` (clock ticks since boot) guards against PID reuse.
+
+    `hidden_files` says which of its image's new files a volume hides.
+    """
 
     pid: int
     start_time: int
+    hidden_files: str = ""
+
+
+class MissingImageVolumesError(SwarmError):
+    """A task cannot be prepared until the leader has named the volumes at `paths`."""
+
+    def __init__(self, paths: tuple[str, ...]) -> None:
+        super().__init__(Code.UNAVAILABLE, f"the managers have not named the volume at {', '.join(paths)} yet")
+        self.paths = paths
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +112,9 @@ class Executor(Protocol):
 
     async def start(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> StartedProcess:
         """Start the process of a prepared task."""
+
+    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+        """Rename a started task's anonymous volumes to its image volumes. Return the paths that still need a name."""
 
     def stop_signal(self, assignment: Assignment) -> int:
         """Return the task's stop signal: the spec's, else the image's, else SIGTERM."""

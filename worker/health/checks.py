@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace as replace_struct
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.model.spec import ContainerSpec, Healthcheck
 from swarmpy.worker.oci.inputs import HealthDefaults
 
@@ -33,7 +33,8 @@ class HealthCheckConfig:
 
     `argv` is for COMMAND and SHELL checks, `ports` (host ports with their targets) for TCP and HTTP, and `path` for
     HTTP. An `inferred` check replaces a missing one and is scheduled by `port_wait`. With `explain`, a failed
-    port probe also lists the task's listeners. With a `host`, an HTTP request looks like one from a route.
+    port probe also lists the task's listeners. `exposed` has the TCP ports that its image exposes. `headers`
+    replace or add to those of an HTTP request.
     """
 
     kind: HealthCheckKind
@@ -47,7 +48,8 @@ class HealthCheckConfig:
     start_interval_s: float = DEFAULT_HEALTHCHECK.start_interval_s
     inferred: bool = False
     explain: bool = False
-    host: str = ""
+    exposed: frozenset[int] = frozenset()
+    headers: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,18 +62,25 @@ class TaskHealthChecks:
     readiness: HealthCheckConfig | None = None
     ports: HealthCheckConfig | None = None
 
+    def tcp_port(self, target: int) -> HostPort | None:
+        """Return where the checks reach a TCP target port."""
+        ports = (port for check in (self.health, self.readiness, self.ports) if check for port in check.ports)
+        return next((port for port in ports if port.target_port == TargetPort(target)), None)
+
 
 def build_health_plan(
     container: ContainerSpec,
     host_ports: tuple[HostPort, ...],
     *,
     image: HealthDefaults | None = None,
+    exposed: frozenset[int] = frozenset(),
     any_port: bool = False,
 ) -> TaskHealthChecks:
     """Return a task's checks. If it has none, readiness is inferred from its ports.
 
     Args:
         image: the image's health check, which supplies values that the spec leaves unset.
+        exposed: the TCP ports that the image exposes.
         any_port: allow checks on ports that are not target ports, as a container owns all its ports.
 
     Raises:
@@ -87,14 +96,15 @@ def build_health_plan(
         any_port=any_port,
     )
     if readiness is None and health is None:
-        return TaskHealthChecks(readiness=_port_check(host_ports))
+        return TaskHealthChecks(readiness=_port_check(host_ports, exposed))
     checked = {port.target for check in (health, readiness) if check is not None for port in check.ports}
     others = tuple(port for port in host_ports if port.transport is Transport.TCP and port.target not in checked)
-    return TaskHealthChecks(health, readiness, _port_check(others))
+    return TaskHealthChecks(health, readiness, _port_check(others, exposed))
 
 
-def _port_check(ports: tuple[HostPort, ...]) -> HealthCheckConfig | None:
-    return HealthCheckConfig(HealthCheckKind.TCP, ports=ports, timeout_s=2.0, inferred=True) if ports else None
+def _port_check(ports: tuple[HostPort, ...], exposed: frozenset[int]) -> HealthCheckConfig | None:
+    check = HealthCheckConfig(HealthCheckKind.TCP, ports=ports, timeout_s=2.0, inferred=True, exposed=exposed)
+    return check if ports else None
 
 
 def with_host_ports(check: HealthCheckConfig, host_ports: Iterable[HostPort]) -> HealthCheckConfig:

@@ -33,6 +33,17 @@ def describe_listeners(
     return f"the program listens on {', '.join(others[:_MAX_SHOWN])}{more}"
 
 
+def may_still_open(
+    listeners: Iterable[Listener], closed: Collection[TargetPort], exposed: Collection[int], *, is_initializing: bool
+) -> bool:
+    """Return whether a program lacks a port that its image exposes. RabbitMQ opens 4369 long before 5672.
+
+    A listener on that port's loopback address is a mistake, except while a database runs its first scripts.
+    """
+    bound = set() if is_initializing else {one.port for one in listeners}
+    return any(port == TargetPort(port.port) and port.port in exposed and port.port not in bound for port in closed)
+
+
 def _format(listener: Listener) -> str:
     address = ip_address(listener.address)
     if address.is_unspecified:

@@ -61,7 +61,10 @@ def timeout_result(check: HealthCheckConfig, output: str = "") -> ProbeResult:
 
 
 class HealthCheckStateMachine:
-    """The probe schedule and verdict of one check. Times are monotonic; `failures` counts consecutive failures."""
+    """The probe schedule and verdict of one check. Times are monotonic; `failures` counts consecutive failures.
+
+    While the caller has set `is_lenient`, no failure counts.
+    """
 
     def __init__(self, check: HealthCheckConfig, started_s: float, *, passed: bool = False) -> None:
         """
@@ -79,6 +82,7 @@ class HealthCheckStateMachine:
         self.next_probe_s = started_s + (check.interval_s if passed else 0.0)
         self.verdict = HealthCheckStatus.HEALTHY if passed else HealthCheckStatus.STARTING
         self.output = ""
+        self.is_lenient = False
 
     def record(self, result: ProbeResult, now_s: float) -> None:
         """Record the result of the probe that ended at `now_s`, and schedule the next one."""
@@ -89,7 +93,9 @@ class HealthCheckStateMachine:
             self.next_probe_s = now_s + self._check.interval_s
             return
         self.output = result.output
-        if self._failure_counts(now_s):
+        if self.is_lenient:
+            self._counts_from_s = max(self._counts_from_s, now_s + self._check.interval_s)
+        elif self._failure_counts(now_s):
             self.failures += 1
             self._counts_from_s = now_s + self._check.interval_s
             if self.failures >= self._check.retries:

@@ -84,20 +84,20 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
     (port,) = check.ports
     try:
         async with asyncio.timeout(check.timeout_s):
-            return await _http_get(check.path, check.host, port.reached_at(address), port)
+            return await _http_get(check.path, dict(check.headers), port.reached_at(address), port)
     except TimeoutError:
         return ProbeResult(False, f"no response to GET {check.path} within {check.timeout_s:g} s", is_unanswered=True)
 
 
-async def _http_get(path: str, host: str, address: str, port: HostPort) -> ProbeResult:
+async def _http_get(path: str, headers: dict[str, str], address: str, port: HostPort) -> ProbeResult:
     try:
         reader, writer = await asyncio.open_connection(address, port.port, limit=_MAX_HEAD_BYTES)
     except OSError as error:
         return ProbeResult(False, _describe_connect_error(port, error), is_unanswered=True)
     try:
-        origin = f"{host}\r\nX-Forwarded-Proto: https" if host else f"{address}:{port.port}"
-        request = f"GET {path} HTTP/1.1\r\nHost: {origin}\r\nUser-Agent: swarmpy-health\r\n"
-        writer.write(f"{request}Accept: */*\r\nConnection: close\r\n\r\n".encode("latin-1", "replace"))
+        headers = {"Host": f"{address}:{port.port}", "User-Agent": "swarmpy-health", "Accept": "*/*"} | headers
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        writer.write(f"GET {path} HTTP/1.1\r\n{lines}Connection: close\r\n\r\n".encode("latin-1", "replace"))
         await writer.drain()
         line = await reader.readline()
     except (OSError, ValueError) as error:

@@ -19,6 +19,7 @@ from swarmpy.model.labels import PruneFilter
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
 from swarmpy.registry.image_volumes import fetch_volumes
+from swarmpy.registry.index_manifests import fetch_manifests
 from swarmpy.registry.manifests import Index, decode
 from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
@@ -178,6 +179,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
             pinned = name.with_digest(found.digest)
             platforms = await _without_retry(_fetch_platforms(registry, pinned)) if request.platforms else ()
             volumes = await _without_retry(fetch_volumes(registry, pinned)) if request.volumes else ()
+            manifests = await _without_retry(fetch_manifests(registry, pinned)) if request.manifests else {}
         return pb.ResolveImageResponse(
             reference=replace(name, digest=found.digest).familiar(),
             digest=found.digest,
@@ -185,6 +187,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
             size_bytes=found.size,
             platforms=map(str, platforms),
             volumes=volumes,
+            manifests=manifests,
         )
 
     async def Tags(self, request: pb.ResolveImageRequest, context: Any) -> pb.ImageTagsResponse:

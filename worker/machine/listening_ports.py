@@ -75,6 +75,13 @@ def datagram_ports() -> frozenset[int]:
     return frozenset(listener.port for listener in udp_listeners())
 
 
+def sent_datagrams() -> int:
+    """Return how many UDP datagrams, such as DNS queries, were sent over IPv4 in this thread's network namespace."""
+    rows = map(str.split, Path("/proc/thread-self/net/snmp").read_text().splitlines())
+    names, values = (row for row in rows if row[0] == "Udp:")
+    return int(values[names.index("OutDatagrams")])
+
+
 def socket_holders(inodes: Set[int]) -> dict[int, list[int]]:
     """Return the processes that have each of these sockets open. Scans all of `/proc`."""
     found: dict[int, list[int]] = {}

@@ -177,15 +177,16 @@ class ClusterComponents:
                 self._clock,
                 self.edge.take_route_sample,
                 self._peer_faults.faults,
-                self._add_shortage_causes,
+                self._add_findings,
             ),
             take_version_counts=self.edge.take_version_counts,
         )
 
-    def _add_shortage_causes(self, report: StatsReport) -> StatsReport:
+    def _add_findings(self, report: StatsReport) -> StatsReport:
         disk = report.disk and self._disk_consumers.with_consumers(report.disk)
         evicted = self.runner.last_evicted(Reason.OUT_OF_MEMORY, RECENT_EVICTION_S)
-        return replace(report, disk=disk, evicted_task=evicted[:MAX_NAME_LENGTH])
+        unsaved = () if self._runtime.containers is None else self._runtime.containers.unsaved_files.report()
+        return replace(report, disk=disk, evicted_task=evicted[:MAX_NAME_LENGTH], unsaved_files=unsaved)
 
     async def run(self) -> None:
         """Run the components until cancelled. Tasks keep running after the worker exits."""

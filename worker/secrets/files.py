@@ -13,14 +13,15 @@ import grpc.aio
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.api.v1 import payloads_pb2 as pb
 from swarmpy.api.v1 import payloads_pb2_grpc
-from swarmpy.errors import invalid
-from swarmpy.model.payloads import archives, file_references, mounted_files
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.model.payloads import archives, file_references, mounted_files, writable_archives
 from swarmpy.model.secret_variables import secret_variables, variable_value
 from swarmpy.model.spec import FileReference
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
+from swarmpy.worker.secrets.trees import WritableCopies
 from swarmpy.worker.templates import expand
 
 FetchPayload = Callable[[str], Awaitable[bytes]]
@@ -89,11 +90,12 @@ class TaskSecretAndConfigFiles:
         references = secret_variables(assignment.version.task.container)
         return {name: variable_value(one, read(one)) for name, one in references.items()}
 
-    async def unpack(self, assignment: Assignment, owner: tuple[int, int]) -> dict[str, Path]:
+    async def unpack(self, assignment: Assignment, owner: tuple[int, int], copies: WritableCopies) -> dict[str, Path]:
         """Unpack a task's archives after `provide`. Return the host path of each, keyed by its path in the task.
 
         Args:
             owner: the uid and gid of the task's user.
+            copies: gets the writable archives.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if an archive is invalid.
@@ -102,8 +104,20 @@ class TaskSecretAndConfigFiles:
         if not found:
             return {}
         payloads = {target: [one.payload for one in parts] for target, parts in found.items()}
+        writable = writable_archives(assignment.version.task.container)
+
+        def write() -> dict[str, Path]:
+            trees = self._store.read_archives(assignment.id, payloads)
+            if writable:
+                try:
+                    copies.create({target: trees.pop(target) for target in writable}, owner)
+                except OSError as error:
+                    message = f"cannot write {copies.root}: {error.strerror}; free space or repair the disk"
+                    raise SwarmError(Code.RESOURCE_EXHAUSTED, message) from error
+            return copies.paths(writable) | self._store.write_trees(assignment.id, trees, owner)
+
         # A cancelled task is released next, which must not race with the thread.
-        return await run_to_completion(asyncio.to_thread(self._store.unpack, assignment.id, payloads, owner))
+        return await run_to_completion(asyncio.to_thread(write))
 
     def _render_template(self, assignment: Assignment, template: FileReference) -> bytes:
         """Render a templated secret or config for a task. Bytes that are not valid UTF-8 pass through unchanged."""

@@ -3,7 +3,7 @@
     payloads/data/<payload>/<uid>.<gid>.<mode>     one copy for each owner and mode in use
     payloads/tasks/<task>/<path in the task>       a hard link to that file, in the task's private directory
     payloads/used/<task>/<payload>                 a hard link for a template or a variable; the task gets a copy
-    payloads/trees/<task>/<number>                 the task's own copy of an archive's files; its parts are in `used`
+    payloads/trees/<task>/<number>                 the task's copy of a read-only archive; its parts are in `used`
 
 A file with a link count of 1 is unused. The file system thus does the reference counting, which survives worker
 restarts.
@@ -21,7 +21,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, unpack_tree
+from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry, content_bytes, unpack_tree
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.spec import FileReference
 from swarmpy.worker.secrets.trees import write_tree
@@ -129,15 +129,33 @@ class SecretAndConfigDataStore:
             _set_ownership(location, reference)
         return location
 
-    def unpack(self, task_id: str, archives: Mapping[str, Sequence[str]], owner: tuple[int, int]) -> dict[str, Path]:
-        """Unpack retained archives for a task, unless that was done, and return where, by target. Slow: use a thread.
+    def read_archives(self, task_id: str, archives: Mapping[str, Sequence[str]]) -> dict[str, list[TreeEntry]]:
+        """Return the entries of a task's retained archives, by target. Slow: use a thread.
 
         Args:
             archives: the payloads of each archive's parts, by its path in the task.
+
+        Raises:
+            SwarmError: INVALID_ARGUMENT if an archive is invalid, or all together exceed a limit.
+        """
+        found, max_bytes, max_entries = {}, MAX_BYTES, MAX_ENTRIES
+        with _translate_os_errors(self._root):
+            for target, payloads in archives.items():
+                parts = ((self._used / task_id / payload).read_bytes() for payload in payloads)
+                entries = found[target] = list(unpack_tree(parts, max_bytes, max_entries))
+                max_bytes, max_entries = max_bytes - content_bytes(entries), max_entries - len(entries)
+        return found
+
+    def write_trees(
+        self, task_id: str, archives: Mapping[str, Sequence[TreeEntry]], owner: tuple[int, int]
+    ) -> dict[str, Path]:
+        """Create a task's read-only trees, unless that was done, and return where, by target. Slow: use a thread.
+
+        Args:
             owner: the uid and gid of the task's user.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if an archive is invalid.
+            SwarmError: RESOURCE_EXHAUSTED if there is no space.
         """
         trees, temporary = self._trees / task_id, self._trees / f".{task_id}"
         if not trees.exists():
@@ -145,11 +163,7 @@ class SecretAndConfigDataStore:
                 self._trees.mkdir(mode=0o700, exist_ok=True)
                 shutil.rmtree(temporary, ignore_errors=True)
                 temporary.mkdir()
-                max_bytes, max_entries = MAX_BYTES, MAX_ENTRIES
-                for number, payloads in enumerate(archives.values()):
-                    parts = ((self._used / task_id / payload).read_bytes() for payload in payloads)
-                    entries = unpack_tree(parts, max_bytes, max_entries)
-                    max_bytes, max_entries = max_bytes - content_bytes(entries), max_entries - len(entries)
+                for number, entries in enumerate(archives.values()):
                     write_tree(entries, temporary / str(number), owner)
                 temporary.rename(trees)
         return {target: trees / str(number) for number, target in enumerate(archives)}
@@ -158,7 +172,7 @@ class SecretAndConfigDataStore:
         return (self._trees / task_id).exists()
 
     def delete_trees(self, task_id: str) -> None:
-        """Delete what `unpack` has created, even in part. Slow: use a thread."""
+        """Delete what `write_trees` has created, even in part. Slow: use a thread."""
         for name in (task_id, f".{task_id}"):
             shutil.rmtree(self._trees / name, ignore_errors=True)
 

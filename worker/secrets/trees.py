@@ -4,32 +4,87 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable
-from pathlib import Path
+import time
+from collections.abc import Iterable, Mapping
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
 
 from swarmpy.archive.file_tree import TreeEntry
+from swarmpy.trees import ignore_error, remove_tree
 
 
-def write_tree(entries: Iterable[TreeEntry], root: Path, owner: tuple[int, int]) -> None:
+class WritableTree(NamedTuple):
+    """The settings of a tree that a task may change. `unpacked_ns` becomes the modification time of its files."""
+
+    target: str
+    unpacked_ns: int
+
+    def directory_mode(self, uid: int) -> int:
+        """Return the mode of its directories, if the task starts as this user.
+
+        Root may drop to any user, who must be able to create files too. Programs such as sshd and logrotate refuse
+        such directories for their configuration, and MySQL ignores a file that anyone may write.
+        """
+        parts = PurePosixPath(self.target).parts
+        return 0o777 if uid == 0 and parts[1:2] != ("etc",) and ".ssh" not in parts else 0o755
+
+
+def write_tree(
+    entries: Iterable[TreeEntry], root: Path, owner: tuple[int, int], writable: WritableTree | None = None
+) -> None:
     """Create the result of `unpack_tree` at `root`.
 
     The files get the present time, so that HTTP caches notice a new version, and also a rollback.
 
     Args:
-        owner: the uid and gid of the task's user, who gets the files that others may not read.
+        owner: the uid and gid of the task's user, who gets the files that others may not read, or all if `writable`.
     """
     for entry in entries:
         path = root / os.fsdecode(entry.path)
         if stat.S_ISLNK(entry.mode):
             path.symlink_to(os.fsdecode(entry.data))
             continue
+        mode = stat.S_IMODE(entry.mode)
         if stat.S_ISDIR(entry.mode):
             path.mkdir()
+            mode = writable.directory_mode(owner[0]) if writable else mode
         else:
             path.write_bytes(entry.data)
-        path.chmod(stat.S_IMODE(entry.mode))
-        if not entry.mode & stat.S_IROTH:
+            if writable:
+                os.utime(path, ns=(writable.unpacked_ns, writable.unpacked_ns))
+        path.chmod(mode)
+        if writable or not entry.mode & stat.S_IROTH:
             os.chown(path, *owner)
+
+
+class WritableCopies:
+    """A task's writable copies of its archives, in `tasks/<id>/files/`. They are on disk, since they can grow.
+
+    The directory's own modification time is that of all unchanged files.
+    """
+
+    def __init__(self, task_directory: Path) -> None:
+        self.root = task_directory / "files"
+        self._temporary = task_directory / "files.new"
+
+    def paths(self, targets: Iterable[str]) -> dict[str, Path]:
+        """Return the host path of each copy, by its path in the task."""
+        return {target: self.root / str(number) for number, target in enumerate(targets)}
+
+    def create(self, trees: Mapping[str, Iterable[TreeEntry]], owner: tuple[int, int]) -> None:
+        """Create the copies, unless that was done. Raises OSError."""
+        if self.root.exists():
+            return
+        remove_tree(self._temporary)
+        self._temporary.mkdir(mode=0o700)
+        unpacked_ns = (int(time.time()) - 1) * 10**9  # earlier than any write, however coarse the file system's times
+        for target, path in self.paths(trees).items():
+            write_tree(trees[target], self._temporary / path.name, owner, WritableTree(target, unpacked_ns))
+        os.utime(self._temporary, ns=(unpacked_ns, unpacked_ns))
+        self._temporary.rename(self.root)
+
+    def delete(self) -> None:
+        remove_tree(self.root, ignore_error)  # what is left goes with the task's directory
 
 
 def create_mount_point(root: Path, relative: str, *, is_directory: bool) -> None:

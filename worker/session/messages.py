@@ -80,6 +80,10 @@ def _row_from_proto(task: pb.AssignedTask) -> UnresolvedAssignment:
         port_history=from_proto(task.port_history, PortHistory) if task.HasField("port_history") else None,
         required_copies={name: from_proto(copy, VolumeCopy) for name, copy in task.required_copies.items()},
         hostname=task.hostname,
+        keeps_files=task.keeps_files,
+        reports_image_volumes=task.reports_image_volumes,
+        first_start_s=task.first_start_s,
+        accepts_data=task.accepts_data,
     )
 
 

@@ -45,6 +45,8 @@ async def kill(api: ContainerApi, ref: str, name: str) -> Container:
     if number == signal.SIGKILL:
         await stop_service_container(api, container, number)
     else:
+        if number in (signal.SIGTERM, signal.SIGINT, api.containers.executor.stop_signal(api.assignment(container.id))):
+            api.runner.record_interruption(container.id)
         api.manager.event_feed.publish_action(container, "kill", signal=str(number))
         await api.containers.executor.signal(container.id, number)
     return _refresh(api, container)

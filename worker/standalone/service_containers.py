@@ -45,6 +45,7 @@ async def stop_service_container(
         api.manager.event_feed.publish_action(container, "kill", signal=str(signum))
         await api.containers.executor.signal(container.id, signum)
 
+    api.runner.record_interruption(container.id)
     ended = asyncio.ensure_future(wait_for_exit(api.manager.event_feed.events, container))
     grace_timer = asyncio.ensure_future(api.clock.sleep(grace_s))
     try:

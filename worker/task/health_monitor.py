@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
 import structlog
@@ -14,14 +13,15 @@ from swarmpy import legacy_messages
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import CheckResult, HealthState
-from swarmpy.model.endpoints import PortHistory, TargetPort
+from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
+from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.health import smoke_test
-from swarmpy.worker.health.checks import HealthCheckConfig, with_host_ports
-from swarmpy.worker.health.other_listeners import describe_listeners
+from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, with_host_ports
+from swarmpy.worker.health.other_listeners import describe_listeners, may_still_open
 from swarmpy.worker.health.port_wait import ListeningPortTracker
 from swarmpy.worker.health.probe import HealthCheckStateMachine, HealthCheckStatus, ProbeResult, run_probe_loop
 from swarmpy.worker.task.error_boundary import error_boundary
@@ -82,6 +82,9 @@ class HealthMonitor:
             return
         held.healthy = held.healthy or plan.health is None
         held.ready = held.ready or plan.readiness is None
+        test = None if held.status.ready else held.assignment.smoke_test
+        held.smoke_test = (test, port) if test and (port := plan.tcp_port(test.port)) else None
+        held.awaits_smoke_test = held.smoke_test is not None and not (plan.readiness and plan.readiness.inferred)
         monitors = []
         if plan.health is not None:
             monitors.append(self._start_monitor(held, executor, plan.health, held.healthy, self._on_health_verdict))
@@ -91,6 +94,8 @@ class HealthMonitor:
             monitors.append(self._start_monitor(held, executor, plan.readiness, held.ready, self._on_readiness_verdict))
         held.monitors = tuple(monitors)
         held.has_checks, held.port_check = plan.ports is not None, plan.ports
+        if held.awaits_smoke_test and plan.ports is None:
+            held.port_check = HealthCheckConfig(HealthCheckKind.TCP)
         self._start_port_check_if_due(held)
 
     async def _watch_later(self, tracked: TrackedTask, delay_s: float) -> None:
@@ -123,6 +128,7 @@ class HealthMonitor:
             started_at = self._clock.now()
             result = await self._probe(executor, tracked, check)
             log.add(CheckResult(started_at, self._clock.now(), result.exit_code, result.output))
+            machine.is_lenient = log is tracked.health_log and tracked.is_in_first_start(self._clock.now())
             return result
 
         def report(verdict: HealthCheckStatus, output: str) -> None:
@@ -150,8 +156,9 @@ class HealthMonitor:
         """Probe the closed ports until each has a listener, and set the task's readiness from that."""
         while wait.closed or not wait.ready:
             output = await self._probe_ports(tracked, executor, check, wait)
-            if wait.ready and not tracked.ready:
-                await self._pass_smoke_test(tracked, executor, check)
+            if wait.ready and (due := _due_smoke_test(tracked, wait)):
+                tracked.closed_ports = (*wait.closed, due[1].target_port)
+                await self._pass_smoke_test(tracked, executor, *due, has_check=False)
             if wait.closed or wait.ready:  # in probation they stay closed, which keeps traffic away but names resolving
                 tracked.closed_ports = wait.closed
             verdict = HealthCheckStatus.HEALTHY if wait.ready else HealthCheckStatus.STARTING
@@ -159,17 +166,24 @@ class HealthMonitor:
             if wait.closed or not wait.ready:
                 await self._clock.sleep(wait.next_delay_s())
 
-    async def _pass_smoke_test(self, tracked: TrackedTask, executor: Executor, check: HealthCheckConfig) -> None:
-        """Return once the task passes its smoke test, if it has one. Until then, report why it does not."""
-        test = (tracked.assignment.port_history or PortHistory()).smoke_test
-        ports = with_host_ports(check, tracked.status.host_ports).ports
-        port = next((port for port in ports if test and port.target_port == TargetPort(test.port)), None)
-        if test is None or port is None:
-            return
-        probe = partial(self._probe_with_retry, executor, tracked)
-        async for failure in smoke_test.smoke_test_failures(test, port, probe):
-            self._on_readiness_verdict(tracked, HealthCheckStatus.STARTING, failure, Reason.SMOKE_TEST_FAILED)
+    async def _pass_smoke_test(
+        self, tracked: TrackedTask, executor: Executor, test: SmokeTest, port: HostPort, *, has_check: bool
+    ) -> None:
+        """Return once the task passes its smoke test. Until then, report why it fails."""
+        probed = tracked.status.previous_http_status
+        previous = probed if probed > 0 else test.previous_status  # the old task may have stopped, or been too busy
+        request = smoke_test.smoke_test_request(test, port, previous)
+        while test.is_http or previous > 0:
+            result = await self._probe(executor, tracked, request)
+            status = smoke_test.status_of(result)
+            self._operations.publish(tracked, save=False, http_status=status, previous_http_status=previous)
+            only_warns = (tracked.assignment.smoke_test or test).only_warns
+            if only_warns or compare_statuses(previous, status, has_check=has_check) is not SmokeTestResult.FAIL:
+                break
+            tracked.smoke_test_failure = smoke_test.describe_failure(test, previous, result)
+            self._publish(tracked)
             await self._clock.sleep(smoke_test.RETRY_DELAY_S)
+        tracked.smoke_test, tracked.smoke_test_failure = None, ""
 
     def _start_port_check_if_due(self, tracked: TrackedTask) -> None:
         """Start looking for closed ports in a task whose own checks have passed, since those may use loopback."""
@@ -182,9 +196,11 @@ class HealthMonitor:
     async def _report_closed_ports(self, tracked: TrackedTask, executor: Executor, check: HealthCheckConfig) -> None:
         ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
         wait = ListeningPortTracker(ports, ports, self._clock.monotonic(), ready=True)
-        while wait.closed:
+        while wait.closed or tracked.awaits_smoke_test:
             await self._probe_ports(tracked, executor, check, wait)
-            tracked.closed_ports = wait.closed
+            if due := _due_smoke_test(tracked, wait):
+                await self._pass_smoke_test(tracked, executor, *due, has_check=True)
+            tracked.closed_ports, tracked.awaits_smoke_test = wait.closed, False
             self._publish(tracked)
             if wait.closed:
                 await self._clock.sleep(wait.next_delay_s())
@@ -203,8 +219,14 @@ class HealthMonitor:
         found = closed - result.refused if tracked.has_checks else result.listening
         wait.record(closed if result.passed else found, tracked.assignment.port_history, self._clock.monotonic())
         if explain or not wait.closed:
-            tracked.other_listeners = describe_listeners(
-                result.listeners, (*check.ports, *tracked.status.host_ports), wait.closed
+            history, own = tracked.assignment.port_history, (*check.ports, *tracked.status.host_ports)
+            test = history.smoke_test if history is not None else None
+            if test is not None and test.scheme and TargetPort(test.port) in wait.closed:
+                # For a route's port, the task's other target ports count as elsewhere too.
+                own = tuple(port for port in own if port.target_port in wait.closed)
+            tracked.other_listeners = describe_listeners(result.listeners, own, wait.closed)
+            tracked.may_still_open = may_still_open(
+                result.listeners, wait.closed, check.exposed, is_initializing=tracked.status.is_initializing
             )
         return result.output
 
@@ -249,11 +271,9 @@ class HealthMonitor:
             tracked.not_ready_reason, tracked.reason = f"not healthy yet: {output}", Reason.NONE
         self._publish(tracked)
 
-    def _on_readiness_verdict(
-        self, tracked: TrackedTask, verdict: HealthCheckStatus, output: str, reason: Reason = Reason.NONE
-    ) -> None:
+    def _on_readiness_verdict(self, tracked: TrackedTask, verdict: HealthCheckStatus, output: str) -> None:
         tracked.ready = verdict is HealthCheckStatus.HEALTHY and not tracked.unhealthy
-        tracked.not_ready_reason, tracked.reason = "" if tracked.ready else output, reason
+        tracked.not_ready_reason, tracked.reason = "" if tracked.ready else output, Reason.NONE
         self._publish(tracked)
 
     def _publish(self, tracked: TrackedTask) -> None:
@@ -263,6 +283,11 @@ class HealthMonitor:
             self._operations.publish_running(tracked)
         self._start_port_check_if_due(tracked)
         self._poke(tracked)
+
+
+def _due_smoke_test(tracked: TrackedTask, wait: ListeningPortTracker) -> tuple[SmokeTest, HostPort] | None:
+    """Return the task's smoke test once its port is open. A closed port may only be a slow start."""
+    return tracked.smoke_test if tracked.smoke_test and tracked.smoke_test[1].target_port not in wait.closed else None
 
 
 async def _probe_once(executor: Executor, tracked: TrackedTask, check: HealthCheckConfig) -> ProbeResult | None:

@@ -30,7 +30,7 @@ class TaskRecord(Model, frozen=True):
     """The persisted state of one task.
 
     `boot_id` identifies the boot in which its process started, and `data_addr` is the address it was told to listen on.
-    `checks` and `failed_checks` hold the health log of a stopped task.
+    `checks` and `failed_checks` hold the health log of a stopped task. For the last two fields, see `TrackedTask`.
     """
 
     assignment: Assignment
@@ -41,6 +41,8 @@ class TaskRecord(Model, frozen=True):
     removed: bool = False
     checks: tuple[CheckResult, ...] = ()
     failed_checks: int = 0
+    first_start_until: float = 0.0
+    has_new_data: bool = False
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(TaskRecord)

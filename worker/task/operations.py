@@ -7,20 +7,22 @@ import dataclasses
 import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_supported
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.smoke_test import SLOW_START_STATUSES
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.plan import has_own_network
-from swarmpy.worker.executor.protocol import Executor, TaskExitResult
+from swarmpy.worker.executor.protocol import Executor, MissingImageVolumesError, TaskExitResult
+from swarmpy.worker.health.smoke_test import smoke_test_request, status_of
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.named_resources import NamedResourceAllocator
@@ -28,6 +30,9 @@ from swarmpy.worker.task.outcome import TaskOutcome, outcome_from_error, outcome
 from swarmpy.worker.task.reports import TaskStatusOutbox
 from swarmpy.worker.task.state import Process, TaskOperationKind
 from swarmpy.worker.task.tracked_task import TrackedTask
+
+if TYPE_CHECKING:
+    from swarmpy.worker.task.start_monitor import StartMonitor
 
 RETRY_TIMEOUT_S: Final = 30.0
 """How long a node retries preparing or starting a task before it gives up."""
@@ -55,6 +60,7 @@ class TaskOperations:
         on_local: Callable[[str, TaskStatus], None],
         on_service: ServiceListener,
         keep_log: KeepLog | None = None,
+        starts: StartMonitor | None = None,
     ) -> None:
         """
         Args:
@@ -68,6 +74,7 @@ class TaskOperations:
         self._on_local = on_local
         self._on_service = on_service
         self._keep_log = keep_log
+        self._starts = starts
         self._methods = {
             TaskOperationKind.ACCEPT: self._accept,
             TaskOperationKind.PREPARE: self._prepare,
@@ -217,11 +224,19 @@ class TaskOperations:
         executor = self.executor(tracked)
         if executor is None:
             raise not_supported(f"a {enum_name(tracked.assignment.version.task.runtime)} task on this node")
-        tracked.assignment = self.resources.allocate(tracked.assignment)
+        if self._starts is not None:
+            await self._starts.before_prepare(tracked)
+            if tracked.is_withdrawn:
+                return
+        tracked.assignment = assignment = self.resources.allocate(tracked.assignment)
         tracked.preparation = scope = asyncio.timeout(None)
         try:
             async with scope:
-                ports = await executor.prepare(tracked.assignment, tracked.status.host_ports)
+                ports = await executor.prepare(assignment, tracked.status.host_ports)
+        except MissingImageVolumesError as error:
+            if tracked.assignment is assignment:  # otherwise the response may have arrived meanwhile
+                self._await_image_volumes(tracked, error)
+            return
         except TimeoutError:
             if not scope.expired():
                 raise
@@ -232,12 +247,43 @@ class TaskOperations:
             tracked.preparation = None
         tracked.status = msgspec.structs.replace(tracked.status, host_ports=ports)  # so that they are always released
         executor.health_plan(tracked.assignment, ports)  # reject a malformed check before starting
-        self.publish(tracked, state=TaskState.READY, message="prepared", not_ready_reason="", reason="")
+        await self._probe_previous_version(tracked, executor)
+        self.publish(
+            tracked, state=TaskState.READY, message="prepared", not_ready_reason="", reason="", image_volumes=()
+        )
+
+    async def _probe_previous_version(self, tracked: TrackedTask, executor: Executor) -> None:
+        """Send the smoke test to an old task. Even with stop-first, that runs until this task is prepared."""
+        if (test := tracked.assignment.smoke_test) is not None and test.reference_port:
+            port = HostPort(test.port, test.reference_port, address=test.reference_address)
+            result = await executor.probe(tracked.assignment, (), smoke_test_request(test, port))
+            tracked.status = msgspec.structs.replace(tracked.status, previous_http_status=status_of(result))
+
+    def _await_image_volumes(self, tracked: TrackedTask, error: MissingImageVolumesError) -> None:
+        """Report the paths, and wait for the next assignment. If that lacks them too, the usual retries apply."""
+        if tracked.status.image_volumes == error.paths:
+            raise error
+        self.publish(tracked, save=False, image_volumes=error.paths)
+        tracked.retry_at_s = self._clock.monotonic() + RETRY_TIMEOUT_S
+
+    async def adopt_image_volumes(self, tracked: TrackedTask) -> None:
+        """Keep the data of a task that has started with anonymous volumes, as before an upgrade."""
+        executor = self.executor(tracked)
+        try:
+            with error_boundary(f"name the volumes of task {tracked.id}"):
+                paths = await executor.adopt_image_volumes(tracked.assignment) if executor is not None else ()
+        except SwarmError as error:  # its release tries again
+            _log.warning("image_volume_not_adopted", task=tracked.id, error=error.message)
+        else:
+            if not tracked.status.state.is_stopped:
+                self.publish(tracked, save=False, image_volumes=paths)
 
     async def _start(self, tracked: TrackedTask) -> None:
         self._enter(tracked, TaskState.STARTING, "starting")
         executor = self.executor(tracked)
         assert executor is not None, "a task without an executor is never prepared"
+        if self._starts is not None and await self._starts.before_start(tracked):
+            self.publish(tracked, half_initialized=tracked.half_initialized)
         started = await executor.start(tracked.assignment, tracked.status.host_ports)
         self.started += 1
         tracked.start_time = started.start_time
@@ -248,7 +294,13 @@ class TaskOperations:
         tracked.ready = plan.readiness is None
         # A task without a health check becomes RUNNING in the next step, which saves the PID.
         self.publish(
-            tracked, save=not tracked.healthy, pid=started.pid, message="started", not_ready_reason="", reason=""
+            tracked,
+            save=not tracked.healthy,
+            pid=started.pid,
+            message="started",
+            not_ready_reason="",
+            reason="",
+            hidden_files=started.hidden_files,
         )
 
     async def _run(self, tracked: TrackedTask) -> None:
@@ -257,17 +309,24 @@ class TaskOperations:
     def publish_running(self, tracked: TrackedTask) -> None:
         """Report the task as RUNNING with its current readiness, if that has changed."""
         status = tracked.status
-        problem = "" if tracked.ready else tracked.not_ready_reason or "waiting for the first readiness check"
-        message, reason = "running", Reason.NONE if tracked.ready else tracked.reason
-        fails_check = bool(tracked.unhealthy) or (tracked.has_checks and not tracked.ready)
+        ready = tracked.ready and not (tracked.awaits_smoke_test or tracked.smoke_test_failure)
+        problem = "" if ready else tracked.not_ready_reason or "waiting for the first readiness check"
+        message, reason = "running", Reason.NONE if ready else tracked.reason
+        fails_check = bool(tracked.unhealthy) or (tracked.has_checks and not ready)
         closed_ports = () if fails_check else tracked.closed_ports  # they would keep the task discoverable
-        if closed_ports and tracked.other_listeners:
-            message, reason = tracked.other_listeners, Reason.LISTENS_ELSEWHERE
+        if tracked.smoke_test_failure and not tracked.unhealthy:
+            problem = tracked.smoke_test_failure
+            reason = Reason.NONE if status.http_status in SLOW_START_STATUSES else Reason.SMOKE_TEST_FAILED
+        elif tracked.ready and not ready:
+            problem = "waiting for the smoke test"
+        elif closed_ports and tracked.other_listeners:
+            message = tracked.other_listeners
+            reason = Reason.AWAITS_EXPOSED_PORT if tracked.may_still_open else Reason.LISTENS_ELSEWHERE
             problem = problem and f"{problem}; {message}"
         texts = status.message, status.not_ready_reason, status.reason
         is_running = status.state == TaskState.RUNNING
         if is_running and (status.ready, status.closed_ports, *texts) == (
-            tracked.ready,
+            ready,
             closed_ports,
             message,
             problem,
@@ -275,13 +334,13 @@ class TaskOperations:
         ):
             return
         since = status.ready_since if status.ready else self._clock.now()
-        tracked.was_discoverable = tracked.was_discoverable or tracked.ready or bool(closed_ports)
+        tracked.was_discoverable = tracked.was_discoverable or ready or bool(closed_ports)
         self.publish(
             tracked,
             state=TaskState.RUNNING,
             message=message,
-            ready=tracked.ready,
-            ready_since=since if tracked.ready else 0.0,
+            ready=ready,
+            ready_since=since if ready else 0.0,
             not_ready_reason=problem,
             reason=reason.value,
             closed_ports=closed_ports,
@@ -336,7 +395,11 @@ class TaskOperations:
             relative=(*task.container.command, *task.container.args) if in_own_directory else (),
             port=_assigned_port(tracked),
             eviction=tracked.eviction,
+            is_interrupted=tracked.is_interrupted,
         )
+        if self._starts is not None:
+            has_finished = outcome.state is TaskState.COMPLETE and not tracked.is_interrupted
+            await self._starts.after_exit(tracked, has_finished=has_finished)
         self._set_final_state(tracked, outcome)
 
     def _without_old_oom_kills(self, tracked: TrackedTask) -> TaskExitResult | None:
@@ -359,6 +422,8 @@ class TaskOperations:
             ready=False,
             not_ready_reason=outcome.error if gave_up else "",
             reason=outcome.reason.value,
+            is_initializing=False,
+            half_initialized=tracked.half_initialized,
             oom_kills=max(tracked.status.oom_kills, tracked.ended.oom_kills if tracked.ended else 0),
         )
 

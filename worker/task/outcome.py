@@ -50,6 +50,7 @@ def outcome_from_exit(
     relative: Sequence[str] = (),
     port: int = 0,
     eviction: Eviction | None = None,
+    is_interrupted: bool = False,
 ) -> TaskOutcome:
     """Return the final state of a task that reached at least ACCEPTED.
 
@@ -60,6 +61,7 @@ def outcome_from_exit(
         reason: the manager's reason for stopping it.
         relative: its command, if it ran in its own task directory, which has none of the user's files.
         port: the host port that it was told to listen on, or 0.
+        is_interrupted: whether a user had told its container to stop.
     """
     stopped = f"stopped: {reason}" if reason else "stopped"
     if ended is None:
@@ -77,7 +79,7 @@ def outcome_from_exit(
     if ended.exit_code is None:
         return TaskOutcome(TaskState.FAILED, "failed", ended.problem)
     if ended.exit_code == 0:
-        return TaskOutcome(TaskState.COMPLETE, "finished", "", 0)
+        return TaskOutcome(TaskState.COMPLETE, "finished", "", 0, Reason.SIGNALLED if is_interrupted else Reason.NONE)
     message = format_exit_message(ended) + _hint(ended.last_output, relative, port)
     return TaskOutcome(TaskState.FAILED, "failed", message, ended.exit_code)
 

@@ -10,7 +10,7 @@ import asyncio
 import random
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
 
@@ -35,6 +35,9 @@ from swarmpy.worker.task.outcome import Eviction, no_record_error
 from swarmpy.worker.task.reports import TaskStatusOutbox
 from swarmpy.worker.task.state import NEVER, Process, TaskOperationKind, TaskStep, next_step
 from swarmpy.worker.task.tracked_task import AssignmentsView, HealthLog, TrackedTask, recover_task
+
+if TYPE_CHECKING:
+    from swarmpy.worker.task.start_monitor import StartMonitor
 
 RETRY_BASE_S: Final = 0.1
 RETRY_CAP_S: Final = 8.0
@@ -74,6 +77,7 @@ class TaskRunner:
         events: TaskEvents | None = None,
         is_kept: Callable[[str], bool] | None = None,
         keep_log: KeepLog | None = None,
+        starts: StartMonitor | None = None,
     ) -> None:
         """
         Args:
@@ -87,6 +91,7 @@ class TaskRunner:
             events: receives status changes of service tasks, and health changes of all tasks.
             is_kept: returns whether an ID without a task record belongs to a standalone container, which is no orphan.
             keep_log: saves a service task's log before its files are deleted; None deletes the log too.
+            starts: None on a node without containers.
         """
         self._executors = executors
         self._journal = journal
@@ -100,11 +105,11 @@ class TaskRunner:
         self._orphans = OrphanProcessReaper(orphan_grace_s, clock)
         self._group: asyncio.TaskGroup | None = None
         self.reports = TaskStatusOutbox(timers, self._on_acknowledged)
-        self._events, self._is_kept = events, is_kept
+        self._events, self._is_kept, self._starts = events, is_kept, starts
         self._local_listeners: list[LocalTaskListener] = []
         self.recovered = asyncio.Event()
         self._operations = TaskOperations(
-            executors, journal, self.reports, clock, self._notify_local, self._notify_service, keep_log
+            executors, journal, self.reports, clock, self._notify_local, self._notify_service, keep_log, starts
         )
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health)
 
@@ -211,7 +216,13 @@ class TaskRunner:
             if tracked is None:
                 self._admit(assignment)
             else:
-                tracked.assignment = assignment
+                before, tracked.assignment = tracked.assignment, assignment
+                is_new = not before.reports_image_volumes or before.version is not assignment.version
+                if assignment.reports_image_volumes and is_new and tracked.status.pid and self._group is not None:
+                    self._group.create_task(self._operations.adopt_image_volumes(tracked))
+                is_accepted = assignment.accepts_data and not before.accepts_data
+                if is_accepted and self._starts is not None and self._group is not None:
+                    self._group.create_task(self._starts.refresh(tracked))
                 tracked.removed &= tracked.status.state.is_stopped  # a user may have removed the stopped task
                 self._on_desired_state_change(tracked)
         for task_id in changes.removed:
@@ -311,12 +322,23 @@ class TaskRunner:
                 if not tracked.status.pid:  # the start was in progress, or only appeared to fail
                     state = max(tracked.status.state, TaskState.STARTING)
                     self._operations.publish(tracked, state=state, pid=found.started.pid)
-                self.health_monitor.watch(tracked)
+                self._watch(tracked)
         elif tracked.process is Process.RUNNING or tracked.status.state == TaskState.RUNNING:
             problem = "exit status lost: this node no longer has a record of its process"
             self._record_exit(tracked, TaskExitResult(None, self._clock.now(), problem=problem))
         elif tracked.process is Process.UNKNOWN:
             tracked.process = Process.ABSENT
+
+    def _watch(self, tracked: TrackedTask) -> None:
+        self.health_monitor.watch(tracked)
+        if self._starts is not None and self._group is not None and not tracked.is_observed:
+            tracked.is_observed = True
+            self._group.create_task(self._starts.watch(tracked, self._operations.publish))
+
+    def record_interruption(self, task_id: str) -> None:
+        """Record that a user is about to stop a service's container, so that its exit is not taken for a success."""
+        if tracked := self._tasks.get(task_id):
+            tracked.is_interrupted = True
 
     def exited(self, task_id: str, ended: TaskExitResult) -> None:
         """Handle the exit of a task's process."""
@@ -462,7 +484,7 @@ class TaskRunner:
     def _on_success(self, operation: TaskOperationKind, tracked: TrackedTask) -> None:
         if operation is TaskOperationKind.START and tracked.process is Process.RUNNING:
             self.health_monitor.stop_watching(tracked)  # an inventory may have started monitors already
-            self.health_monitor.watch(tracked)
+            self._watch(tracked)
         elif operation is TaskOperationKind.RELEASE and tracked.assignment.local:
             self._notify_released(tracked.id)
         elif operation is TaskOperationKind.REMOVE:

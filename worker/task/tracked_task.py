@@ -11,7 +11,7 @@ import msgspec
 
 from swarmpy import legacy_messages
 from swarmpy.model.container import CheckResult, HealthState
-from swarmpy.model.endpoints import PublishMode, TargetPort
+from swarmpy.model.endpoints import HostPort, PublishMode, SmokeTest, TargetPort
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
@@ -68,9 +68,20 @@ class TrackedTask:
     reason: Reason = Reason.NONE  # the cause that `not_ready_reason` describes
     closed_ports: tuple[TargetPort, ...] = ()  # no listener yet
     other_listeners: str = ""  # where the program listens instead of on `closed_ports`
+    may_still_open: bool = False  # its image exposes one of `closed_ports`
+    smoke_test: tuple[SmokeTest, HostPort] | None = None  # with the port to send it to, until it has passed
+    awaits_smoke_test: bool = False  # its own checks do not make it ready yet
+    smoke_test_failure: str = ""
     has_checks: bool = False  # its own checks decide its readiness, and not its ports
     port_check: HealthCheckConfig | None = None  # to start when those checks have passed
     was_discoverable: bool = False  # if so, it may have connections
+
+    unused_volumes: frozenset[str] = frozenset()  # those that were new before it was prepared
+    first_start_until: float = 0.0  # the Unix time of the deadline, if it started on a new or empty volume
+    has_new_data: bool = False  # that volume is new, or the task has written to it
+    half_initialized: tuple[str, ...] = ()
+    is_observed: bool = False  # by the start monitor
+    is_interrupted: bool = False  # a user has told its container to stop
 
     withdrawn_s: float | None = None
     quiet: bool = False  # its node sees no more direct connections to it
@@ -97,6 +108,11 @@ class TrackedTask:
         """Whether the task was removed or its desired state requires it to stop."""
         return self.removed or self.assignment.must_stop
 
+    def is_in_first_start(self, now: float) -> bool:
+        """Return whether a failed health check must not count, because a kill would leave new data half initialized."""
+        is_unfinished = not self.healthy or self.status.is_initializing
+        return self.has_new_data and is_unfinished and now < self.first_start_until
+
     def interrupt(self) -> None:
         """Cancel the running preparation, such as an image pull, if there is one."""
         if self.preparation is not None:
@@ -115,6 +131,8 @@ class TrackedTask:
             removed=self.removed,
             checks=self.health_log.results if has_ended else (),
             failed_checks=self.health_log.failures if has_ended else 0,
+            first_start_until=self.first_start_until,
+            has_new_data=self.has_new_data,
         )
 
     def step_inputs(self, *, settled: int, busy: frozenset[str]) -> TaskStepInputs:
@@ -207,6 +225,8 @@ def recover_task(
         status = msgspec.structs.replace(status, reason=reason.value)
     tracked = TrackedTask(record.assignment, status, record.boot_id, record.data_addr, removed=record.removed)
     tracked.start_time = record.start_time
+    tracked.first_start_until, tracked.has_new_data = record.first_start_until, record.has_new_data
+    tracked.half_initialized = status.half_initialized
     tracked.health_log = HealthLog(record.checks, record.failed_checks)
     tracked.acknowledged = record.assignment.local
     tracked.ready, tracked.closed_ports = record.status.ready, record.status.closed_ports

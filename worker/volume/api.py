@@ -133,6 +133,7 @@ class VolumeApi:
 
     async def list_of_stack(self, stack: str, name_prefix: str) -> Sequence[LocalVolume]:
         """Return the named volumes that were created for a stack and have a prefix."""
+        await self._catalog.wait_for_expected(stack)
         return [volume for volume in await self.list() if _is_of_stack(volume, stack, name_prefix)]
 
     async def remove_of_stack(self, stack: str, name_prefix: str, name: str) -> None:

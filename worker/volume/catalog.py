@@ -7,7 +7,8 @@ moment a new container finds it and the moment that container counts as its user
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakValueDictionary
@@ -22,6 +23,7 @@ from swarmpy.ids import short_id
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.volume import LOCAL, OWNER_LABEL, owning_stack
 from swarmpy.worker.concurrency.fairness import run_tree_operation
+from swarmpy.worker.containerd.types import Process, ProcessStatus
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.records import PluginVolumeRecordStore
 from swarmpy.worker.volume.store import Volume, VolumeStore
@@ -50,6 +52,22 @@ class VolumeCatalog:
         self.records = PluginVolumeRecordStore(local.state_dir)
         self._clock = clock
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._expected: dict[asyncio.Event, str] = {}
+
+    @contextlib.contextmanager
+    def expecting_volume(self, stack: str) -> Iterator[None]:
+        """Make `wait_for_expected` wait for the end of this context, in which a stack may get a volume."""
+        self._expected[done := asyncio.Event()] = stack
+        try:
+            yield
+        finally:
+            del self._expected[done]
+            done.set()
+
+    async def wait_for_expected(self, stack: str) -> None:
+        """Wait for the volumes that a stack's stopped tasks may leave. The caller sets the deadline."""
+        for done in [done for done, owner in self._expected.items() if owner == stack]:
+            await done.wait()
 
     async def find(self, name: str) -> VolumeWithPath | None:
         """Return the local volume of that name, or else a plugin's.
@@ -248,6 +266,12 @@ class VolumeCatalog:
             raise precondition(
                 f"volume {found.volume.name} is in use by {format_containers(users)}: remove what uses it first"
             )
+
+    async def running_users(self, name: str, processes: Callable[[], Awaitable[Iterable[Process]]]) -> set[str]:
+        """Return the running containers that use a local volume. `processes` returns each container's main process."""
+        usage = await self.users.usage()
+        running = {one.container_id for one in await processes() if one.status is not ProcessStatus.STOPPED}
+        return running & usage.containers_using(Volume(name=name), str(self.local.data_dir(name)))
 
     async def remove_unused(self, names: Iterable[str], *, ignoring: Collection[str]) -> None:
         """Delete the anonymous volumes of a container that is being removed, skipping those that cannot be deleted."""

@@ -31,12 +31,15 @@ RSYNC_SENDER: Final = (
     f"--config={Path(__file__).resolve().with_name('rsyncd.conf')}",
     ".",
 )
-_RSYNC_COPY_OPTIONS: Final = (
-    *("--archive", "--hard-links", "--acls", "--xattrs", "--sparse", "--numeric-ids", "--delete", "--timeout=300"),
+RSYNC_MIRROR_OPTIONS: Final = (
+    *("--archive", "--hard-links", "--acls", "--xattrs", "--sparse", "--numeric-ids", "--delete"),
     "--modify-window=-1",  # compare nanoseconds
-    *("--compress", "--compress-level=1"),  # the holes of sparse files are sent as zeros
     # SELinux forbids removing the label that it gave a new file. Any such filter replaces the default one, `system.*`.
     *("--filter=-x security.selinux", "--filter=-x system.*"),
+)
+_RSYNC_COPY_OPTIONS: Final = (
+    *(*RSYNC_MIRROR_OPTIONS, "--timeout=300"),
+    *("--compress", "--compress-level=1"),  # the holes of sparse files are sent as zeros
 )
 RSYNC_INCOMPLETE: Final = (23, 24)
 """The exit statuses of a pass during which files have shrunk or vanished, among other errors with single files."""

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import io
+import itertools
 import os
+import posixpath
+import tarfile
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -20,6 +24,7 @@ from swarmpy.worker.volume.changes import PathSplitter, checkpoint
 from swarmpy.worker.volume.programs import RsyncReceiver, Sink, read_program, run_program
 
 _END_OF_ARCHIVE: Final = bytes(1024)
+_HEAD_BYTES: Final = 16 * 1024
 
 
 class StagingVolume:
@@ -52,6 +57,14 @@ class StagingVolume:
             action, command, self._directory, source=source, sink=sink, lock=self._lock, accepted=accepted
         )
 
+    async def copy_local(self, source: str, *, is_final: bool, compares_contents: bool) -> None:
+        """Copy a file of this node or, if `source` ends with a slash, the contents of a directory."""
+        options = [*programs.RSYNC_MIRROR_OPTIONS, *(["--checksum"] if compares_contents else ())]
+        options += () if source.endswith("/") else ["--copy-links"]
+        accepted = (0,) if is_final else (0, *programs.RSYNC_INCOMPLETE)
+        command = ("rsync", *options, source, ".")
+        await run_program(f"copy {source}", command, self._directory, lock=self._lock, accepted=accepted)
+
     async def check(
         self, rsync: RsyncReceiver, since: float, source: AsyncIterator[bytes], sink: Sink, *, is_final: bool
     ) -> CopyCheck:
@@ -75,13 +88,18 @@ class StagingVolume:
             count, first = await run_to_completion(run_tree_operation(self._mark_for_repair, report, is_final=is_final))
         return CopyCheck(started_at, count, first.decode(errors="replace"))
 
-    async def unpack(self, archive: AsyncIterator[bytes]) -> None:
-        """Unpack a tar archive. tar itself accepts one that is cut off between two files."""
-        tail = b""
+    async def unpack(self, archive: AsyncIterator[bytes]) -> str:
+        """Unpack a tar archive. tar itself accepts one that is cut off between two files.
+
+        Returns:
+            The directory that was packed instead of its contents, as by `tar -c data`; empty if none was.
+        """
+        head, tail = b"", b""
 
         async def chunks() -> AsyncIterator[bytes]:
-            nonlocal tail
+            nonlocal head, tail
             async for chunk in archive:
+                head += chunk[: _HEAD_BYTES - len(head)]
                 tail = (tail + chunk[-len(_END_OF_ARCHIVE) :])[-len(_END_OF_ARCHIVE) :]
                 yield chunk
 
@@ -89,6 +107,8 @@ class StagingVolume:
         await run_program(action, programs.TAR_UNPACK, self._directory, source=chunks(), lock=self._lock)
         if tail != _END_OF_ARCHIVE:
             raise invalid(f"cannot {action}: the archive is truncated")
+        names = await asyncio.to_thread(lambda: list(itertools.islice(iter_names(self._directory), 2)))
+        return _first_directory(head) if len(names) == 1 else ""
 
     def _mark_for_repair(self, report: IO[bytes], *, is_final: bool) -> tuple[int, bytes]:
         """Have the next pass copy the files in a check's report. Return their number, and the first of them."""
@@ -114,6 +134,16 @@ class StagingVolume:
             path = directory / os.fsdecode(relative)
             if path.is_relative_to(directory) and os.path.lexists(path) and os.path.realpath(path) == str(path):
                 yield path
+
+
+def _first_directory(head: bytes) -> str:
+    """Return the first member of an archive if it is a directory other than the root, given the archive's start."""
+    try:
+        with tarfile.open(fileobj=io.BytesIO(head), mode="r:") as archive:
+            first = archive.next()
+    except tarfile.TarError:  # its headers are longer
+        return ""
+    return posixpath.normpath(f"/{first.name}").lstrip("/") if first is not None and first.isdir() else ""
 
 
 def _shared_path(file: IO[bytes]) -> str:

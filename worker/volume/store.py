@@ -65,6 +65,24 @@ class DataDirectory(Model, frozen=True):
     file_system_id: int = 0
 
 
+class FirstStart(Model, frozen=True):
+    """A start on a new volume that has not succeeded. See `swarmpy.worker.volume.first_start`.
+
+    Attributes:
+        task_id: empty between two attempts.
+        files, size_bytes: what the volume had before the task started.
+        is_repeat: the volume is not new, but an earlier task has left it empty.
+    """
+
+    task_id: str = ""
+    service: str = ""
+    files: int = 0
+    size_bytes: int = 0
+    is_repeat: bool = False
+    was_ready: bool = False
+    has_failed: bool = False
+
+
 class Volume(Model, frozen=True):
     """The record of a volume.
 
@@ -92,6 +110,7 @@ class Volume(Model, frozen=True):
     used_at: float = 0.0
     used_by: str = ""
     directories: tuple[DataDirectory, ...] = ()
+    first_start: FirstStart | None = None
 
     def has_left(self, directory: DataDirectory) -> bool:
         """Return whether a directory has an earlier state of the data, as below a disk that is no longer mounted."""
@@ -222,6 +241,12 @@ class VolumeStore:
             except SwarmError as error:  # a full disk must not keep a replica from its data
                 _log.warning("volume_use_not_recorded", volume=seen.name, error=error.message)
 
+    def replace_first_start(self, name: str, old: FirstStart | None, new: FirstStart | None) -> None:
+        """Set a volume's `first_start`, unless it is no longer `old`."""
+        with self._write_lock:
+            if (volume := self.find(name)) is not None and volume.first_start == old != new:
+                self._write(msgspec.structs.replace(volume, first_start=new))
+
     def directory(self) -> Path:
         """Return the root directory of all volumes, creating it if needed."""
         self._root.mkdir(parents=True, exist_ok=True, mode=_PRIVATE_MODE)
@@ -288,6 +313,16 @@ class VolumeStore:
         with self._write_lock:
             if (found := self._read(name)) is not None:
                 self._write(msgspec.structs.replace(found, shared=True))
+
+    def give_name(self, anonymous: str, name: str, labels: Mapping[str, str], replaced: str) -> None:
+        """Turn an anonymous volume into a named one. A container that has it mounted is not affected.
+
+        Args:
+            replaced: the new name of a volume that has this name already.
+        """
+        with self._write_lock:  # first, so that the volume is no longer deleted with its task
+            self._write(msgspec.structs.replace(self.get(anonymous), task_id="", named=True, labels=dict(labels)))
+        self.swap(name, anonymous, replaced)
 
     def begin_populate(self, name: str, *, again: bool = False) -> Path | None:
         """Return an empty staging directory for a volume's initial content, or None if it should not be populated.

@@ -18,13 +18,13 @@ from typing import Final
 
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, not_found, precondition
+from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.files import sync_file_system
 from swarmpy.model.volume import LOCAL, check_volume_name, owning_stack
 from swarmpy.model.volume_transfer import TRANSFER_LABEL, replaced_name, staging_labels, staging_name
 from swarmpy.units import human_bytes
 from swarmpy.worker.concurrency.fairness import run_tree_operation
-from swarmpy.worker.containerd.types import Process, ProcessStatus
+from swarmpy.worker.containerd.types import Process
 from swarmpy.worker.volume import programs
 from swarmpy.worker.volume.catalog import VolumeCatalog, format_containers
 from swarmpy.worker.volume.changes import ChangeTracker, checkpoint, has_reliable_times
@@ -141,7 +141,13 @@ class VolumeTransfers:
             async with self.open_staging(transfer_id, name, existing.labels if existing else labels or {}) as staging:
                 if existing is not None:  # the archive may have no entry for its root
                     await asyncio.to_thread(copy_metadata, self._store.data_dir(staged), self._store.data_dir(name))
-                await staging.unpack(archive)
+                packed = await staging.unpack(archive)
+                if packed and not await asyncio.to_thread((self._store.data_dir(name) / packed).is_dir):
+                    raise invalid(
+                        f"cannot import volume {name}: all files of the archive are below {packed!r}, where the "
+                        "service would not find them: import that directory itself, or pack its contents with `tar -C "
+                        "DIRECTORY -c .`; if the volume is to have that directory, pack its parent in that way"
+                    )
         except BaseException:
             with contextlib.suppress(SwarmError):  # the first error is the one to report
                 await run_to_completion(self._catalog.remove(staged))
@@ -206,9 +212,7 @@ class VolumeTransfers:
         return volume
 
     async def _running_users(self, name: str) -> set[str]:
-        usage = await self._catalog.users.usage()
-        running = {one.container_id for one in await self._processes() if one.status is not ProcessStatus.STOPPED}
-        return running & usage.containers_using(Volume(name=name), str(self._store.data_dir(name)))
+        return await self._catalog.running_users(name, self._processes)
 
     async def _standalone_users(self, name: str) -> set[str]:
         usage = await self._catalog.users.usage()

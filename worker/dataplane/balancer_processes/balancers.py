@@ -55,6 +55,7 @@ class LoadBalancerGroup:
             on_client_waiting=on_client_waiting,
         )
         self._rotation: deque[LoadBalancerSubprocess | None] = deque([None])  # None is this process
+        self._services: dict[str, ServiceEndpoint] = {}
         self._totals = CounterTotals()
         self._has_had_children = self._is_stopping = False
 
@@ -87,7 +88,7 @@ class LoadBalancerGroup:
         ours, theirs = socket.socketpair()
         with ours:
             async with start(theirs):
-                child = LoadBalancerSubprocess(ours, self._clock, self._on_busy_changed)
+                child = LoadBalancerSubprocess(ours, self._clock, self._services, self._on_busy_changed)
                 self._rotation.append(child)
                 try:
                     return await child.watch()
@@ -106,11 +107,13 @@ class LoadBalancerGroup:
 
     def apply(self, services: Mapping[str, ServiceEndpoint], backends: Mapping[str, tuple[Backend, ...]]) -> None:
         self._local.apply(services, backends)
+        self._services.update(services)
         for child, (service_id, ready) in itertools.product(self._children, backends.items()):
             child.update(service_id, ready)
 
     def remove_service(self, service_id: str) -> None:
         self._local.remove_service(service_id)
+        self._services.pop(service_id, None)
         for child in self._children:
             child.update(service_id, None)
 

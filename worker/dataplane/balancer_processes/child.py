@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
 
 from swarmpy.clock import Clock, wait_with_timeout
-from swarmpy.model.endpoints import Backend
+from swarmpy.model.endpoints import Backend, ServiceEndpoint
 from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
@@ -25,17 +25,24 @@ _SEND_BUFFER_BYTES: Final = 16 * 1024
 
 
 class LoadBalancerSubprocess:
-    """Talks to a child process over `sock`, which it owns.
+    """Talks to a child process over `sock`, which it owns. `services` is a live view of the definitions, by ID.
 
     Attributes:
         rows: the counters that the child last reported.
         traffic: the traffic that it has reported and the worker has not fetched yet.
     """
 
-    def __init__(self, sock: socket.socket, clock: Clock, on_busy_changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        sock: socket.socket,
+        clock: Clock,
+        services: Mapping[str, ServiceEndpoint],
+        on_busy_changed: Callable[[], None],
+    ) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._channel = Channel(sock, FrameDecoder(msgspec.msgpack.Decoder(messages.FromChild)), self._on_message)
         self._clock = clock
+        self._services = services
         self._on_busy_changed = on_busy_changed
         self._known: dict[str, tuple[Backend, ...]] = {}
         self._sent = 0
@@ -107,7 +114,9 @@ class LoadBalancerSubprocess:
         if ready is not None:
             self._known[service_id] = ready
         self._sent += 1
-        self._channel.send(messages.Backends(service_id=service_id, ready=ready))
+        self._channel.send(
+            messages.Backends(service_id=service_id, ready=ready, endpoint=self._services.get(service_id))
+        )
 
     def _on_message(self, message: messages.FromChild) -> None:
         self._missed = 0

@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from swarmpy.model.endpoints import Backend
+from swarmpy.model.endpoints import Backend, ServiceEndpoint
 from swarmpy.model.stats_report import Traffic
 from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.protocol import Message
@@ -20,10 +20,11 @@ HEARTBEAT_INTERVAL_S: Final = 5.0
 
 
 class Backends(Message, frozen=True):
-    """The ready backends of a service. `ready` is None if the service was removed."""
+    """The ready backends of a service, and its definition. `ready` is None if the service was removed."""
 
     service_id: str
     ready: tuple[Backend, ...] | None
+    endpoint: ServiceEndpoint | None = None
 
 
 class ResendRequests(Message, frozen=True):

@@ -72,11 +72,11 @@ class _LoadBalancerSubprocessServer:
         match message:
             case messages.Client():
                 self._adopt(message)
-            case messages.Backends(service_id=service_id, ready=ready):
+            case messages.Backends(service_id=service_id, ready=ready, endpoint=endpoint):
                 if ready is None:
                     self._balancer.remove_service(service_id)
                 else:
-                    self._balancer.apply({}, {service_id: ready})
+                    self._balancer.apply({service_id: endpoint} if endpoint else {}, {service_id: ready})
                 self._applied += 1
                 self._report_busy()
             case messages.ResendRequests(task_ids=task_ids):

@@ -90,11 +90,12 @@ class LoadBalancer:
                 missing from it are withdrawn and get no new connections.
         """
         for service_id, endpoint in services.items():
-            self._service(service_id).scales_to_zero = endpoint.scales_to_zero
+            service = self._service(service_id)
+            service.scales_to_zero, service.expects_task = endpoint.scales_to_zero, endpoint.expects_task
         for service_id, ready in backends.items():
             service = self._service(service_id)
             service.set_backends(ready)
-            for pool in service.pools.values() if service.scales_to_zero else ():
+            for pool in service.pools.values() if service.expects_task else ():
                 self._retry_waiting(pool)
         for listener in self._listeners.values() if services else ():
             changed = services.get(listener.pool.service.service_id)
@@ -106,7 +107,7 @@ class LoadBalancer:
         service = self._services.get(service_id)
         if service is None:
             return
-        service.scales_to_zero = False
+        service.scales_to_zero = service.expects_task = False
         service.set_backends(())
         for pool in service.pools.values():
             pool.reject_waiting()
@@ -151,7 +152,7 @@ class LoadBalancer:
                 self._draining_services.add(service)
             else:
                 del service.pools[at]
-        if not service.pools and not service.backends and not service.scales_to_zero:
+        if not service.pools and not service.backends and not service.expects_task:
             self._services.pop(service.service_id, None)
 
     # -- listeners
@@ -299,7 +300,7 @@ class LoadBalancer:
         for connection in shared.connecting.expired(now_s):
             connection.on_connect_failed()
         for connection in shared.held.expired(now_s):
-            if connection.pool.service.scales_to_zero and now_s < connection.held_since_s + WAKE_TIMEOUT_S:
+            if connection.pool.service.expects_task and now_s < connection.held_since_s + WAKE_TIMEOUT_S:
                 shared.held.add(connection, now_s)
             else:
                 connection.on_hold_expired()
@@ -323,7 +324,7 @@ class LoadBalancer:
             shared.reactor.at_next_event = self._sweep_later
 
     def _retry_waiting(self, pool: BackendPool) -> None:
-        if pool.service.scales_to_zero and pool.members:
+        if pool.service.expects_task and pool.members:
             self._wake_pacer.release(pool)
         else:
             pool.retry()

@@ -255,6 +255,7 @@ class ServiceProxyState:
     __slots__ = (
         "backends",
         "clients",
+        "expects_task",
         "flows",
         "next_wake_request_s",
         "pools",
@@ -268,6 +269,7 @@ class ServiceProxyState:
         self.service_id = service_id
         self.source = source
         self.scales_to_zero = False
+        self.expects_task = False
         self.next_wake_request_s = 0.0
         self.backends: tuple[Backend, ...] = ()
         self.pools: dict[tuple[int, Transport], BackendPool] = {}
@@ -349,7 +351,7 @@ class BackendPool:
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Replace the pool's backends with those of `backends` that serve this port, and wake the waiting clients.
 
-        Backends that are no longer listed get no new connections. If the service scales to zero, its waiting clients
+        Backends that are no longer listed get no new connections. If the service expects a task, its waiting clients
         are left to a `WakePacer`.
         """
         known = {member.address: member for member in (*self.leaving, *self.members.values())}
@@ -381,7 +383,7 @@ class BackendPool:
             member.withdrawn = False
         for member in removed:
             self._withdraw(member)
-        if desired and not self.service.scales_to_zero:
+        if desired and not self.service.expects_task:
             self.wake()
 
     def wake(self) -> None:

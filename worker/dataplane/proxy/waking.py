@@ -1,4 +1,4 @@
-"""Pacing of the clients that have waited for a service at zero replicas.
+"""Pacing of the clients that have waited for a service at zero replicas, or for the new task of an update.
 
 Released together, they would overflow the listen backlog of its first task. The kernel then drops their packets, and
 their retransmissions collide again at growing intervals.

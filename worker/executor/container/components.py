@@ -35,11 +35,14 @@ from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
 from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.features import detect_features
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
+from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.protocols import ContainerOutputRetainer, TaskNetworking
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.teardown import ContainerTeardown
+from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
+from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.image.access import ANY_USER, ImageUser
@@ -194,7 +197,6 @@ class ContainerSubsystem:
     ) -> None:
         """
         Args:
-            driver: the configured storage driver, or empty to detect one.
             node: returns the current node details that are exposed to tasks.
             tasks: returns this node's service tasks and standalone containers.
             processes: runs slow operations on a container's files.
@@ -204,32 +206,39 @@ class ContainerSubsystem:
         self.peers = ImagePeers(self.client, managers, identity)
         self.images = LazyImageStore(self.client, state_dir, driver, clock=clock, rng=rng, peers=self.peers)
         self.volume_drivers = VolumeDrivers(tuple(map(Path, file.volume_plugins)), clock, on_volume_change)
-        plugin_mounts = PluginMounts(state_dir / "run" / "volumes", self.volume_drivers)
-        self.volume_mounts = VolumeMounts(VolumeStore(state_dir, clock, on_volume_change), plugin_mounts=plugin_mounts)
-        users = VolumeUsageReader(self.client.containers, tasks, node)
-        self.volume_catalog = VolumeCatalog(self.volumes, self.volume_drivers, users, clock)
+        self.volume_mounts = self._make_volume_mounts(VolumeStore(state_dir, clock, on_volume_change))
+        self.volume_catalog = self._make_catalog(VolumeUsageReader(self.client.containers, tasks, node), clock)
         self.processes, self._node = processes, node
         self.rootfs = RootfsAccess(state_dir / "run" / "rootfs", processes)
         directories = TaskDirectories(state_dir / "tasks")
         self.preparer = self._make_preparer(state_dir, networks, files, node, cgroups, file)
+        relief = FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks)
+        self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, directories, clock)
         self.executor = ContainerExecutor(
             client=self.client,
             images=self.images,
             preparer=self.preparer,
             teardown=self._make_teardown(networks, files, directories, logs, outputs, cgroups),
-            relief=FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks),
+            relief=relief,
+            unsaved=self.unsaved_files,
+            image_volumes=ImageVolumes(self.volume_catalog, self.rootfs, node),
+            refiller=VolumeRefiller(self.volume_catalog, self.client, self.rootfs, processes, node),
             directories=directories,
             logs=logs,
             outputs=outputs,
             ports=ports,
             cgroups=cgroups,
-            unfinished=AbortedStartTracker(
-                state_dir / "run" / "containerd", containerd_namespace(state_dir), cgroups, clock
-            ),
+            unfinished=AbortedStartTracker(state_dir / "run" / "containerd", self.client.namespace, cgroups, clock),
             data_addr=node().data_addr,
             clock=clock,
             rng=rng,
         )
+
+    def _make_catalog(self, users: VolumeUsageReader, clock: Clock) -> VolumeCatalog:
+        return VolumeCatalog(self.volumes, self.volume_drivers, users, clock)
+
+    def _make_volume_mounts(self, store: VolumeStore) -> VolumeMounts:
+        return VolumeMounts(store, plugin_mounts=PluginMounts(store.state_dir / "run" / "volumes", self.volume_drivers))
 
     def _make_teardown(
         self,

@@ -6,7 +6,9 @@ import os
 import random
 import signal
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -16,8 +18,10 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model import network
 from swarmpy.model.endpoints import HostPort
+from swarmpy.model.payloads import writable_archives
+from swarmpy.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
+from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
 from swarmpy.worker.containerd.types import Mount, ProcessExit, ProcessStatus
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
@@ -25,11 +29,14 @@ from swarmpy.worker.executor.container.bindings import PortReservations
 from swarmpy.worker.executor.container.exit_watcher import ContainerExitWatcher
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief, is_out_of_space
+from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ContainerOutputRetainer, ImageProvider
 from swarmpy.worker.executor.container.start_errors import is_aborted_start_error
 from swarmpy.worker.executor.container.teardown import ContainerTeardown, ignore_not_found
+from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
+from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.log_source import log_source
 from swarmpy.worker.executor.plan import target_ports
@@ -65,6 +72,9 @@ class ContainerExecutor:
         preparer: ContainerPreparer,
         teardown: ContainerTeardown,
         relief: FullDiskRelief,
+        unsaved: UnsavedFileTracker,
+        image_volumes: ImageVolumes,
+        refiller: VolumeRefiller,
         directories: TaskDirectories,
         logs: LogStore,
         outputs: ContainerOutputRetainer,
@@ -84,6 +94,9 @@ class ContainerExecutor:
         self._preparer = preparer
         self._teardown = teardown
         self._relief = relief
+        self._unsaved = unsaved
+        self._image_volumes = image_volumes
+        self._refiller = refiller
         self._directories = directories
         self._logs = logs
         self._outputs = outputs
@@ -144,7 +157,10 @@ class ContainerExecutor:
         root = self._roots[assignment.id] = result.mounts
         user = await self._preparer.resolve_user(assignment, image, result)
         self._open_log(assignment, (user.uid, user.gid))
+        await self._image_volumes.require_names(assignment, image, root)
+        assignment = await self._refiller.before_mounting(assignment, files, root)
         mounts = await self._preparer.mounts.prepare(assignment, image, root)
+        await self._refiller.after_mounting(assignment, files, root)
         mounts = await self._preparer.sync_tmpfs_modes(root, mounts)
         mounts += await self._preparer.provide_secrets_and_configs(assignment)
         await self._preparer.apparmor.ensure_loaded()
@@ -152,7 +168,7 @@ class ContainerExecutor:
         try:
             attached = await self._preparer.attach(assignment, files, ports)
             _, _, host_files = attached
-            mounts += await self._preparer.provide_archives(assignment, user, (*mounts, *host_files))
+            mounts += await self._preparer.provide_archives(assignment, user, files.sent, (*mounts, *host_files))
             shared_namespaces = await self._preparer.shared_namespace_paths(assignment)
             spec = self._preparer.build_oci_spec(assignment, image, user, attached, mounts, devices, shared_namespaces)
             files.save_spec(spec)
@@ -218,6 +234,7 @@ class ContainerExecutor:
         tty = assignment.version.task.container.tty
         await self._outputs.hold(task_id)
         root = self._roots.pop(task_id, None) or await self._images.mounts(task_id)
+        hidden_files = await self._refiller.refill(assignment, self._files(task_id), root)
         async with self._start_semaphore.acquire():
             try:
                 pid = await self._client.tasks.create(
@@ -234,7 +251,14 @@ class ContainerExecutor:
                     raise await self._aborted_starts.translate_error(task_id, error) from error
                 started = await self._resume_start(task_id)
             self._aborted_starts.forget(task_id)
-            return started
+            return replace(started, hidden_files=hidden_files)
+
+    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+        async with self._teardown.task_lock(assignment.id):
+            config, root = self.image_config(assignment.id), await self._images.mounts(assignment.id)
+            names = await self._image_volumes.adopt(assignment, is_running=True)
+            await self._refiller.record_origins(assignment, names, self._files(assignment.id), root)
+            return await self._image_volumes.unnamed_paths(assignment, config.volumes if config else (), root)
 
     async def _start_created_task(self, task_id: str, pid: int) -> StartedProcess:
         """Start the program of a created containerd task, whose init process is waiting."""
@@ -290,7 +314,9 @@ class ContainerExecutor:
         container = assignment.version.task.container
         config = self.image_config(assignment.id)
         default = None if config is None else config.healthcheck
-        result = build_health_plan(container, target_ports(host_ports), image=default, any_port=True)
+        ports = () if config is None else (port.removesuffix("/tcp") for port in config.exposed_ports)
+        exposed = frozenset(map(int, filter(is_whole_number, ports)))
+        result = build_health_plan(container, target_ports(host_ports), image=default, exposed=exposed, any_port=True)
         return (
             TaskHealthChecks(result.health) if assignment.local else result
         )  # standalone containers have no readiness
@@ -309,6 +335,11 @@ class ContainerExecutor:
         attachment = files.attachment()
         address = attachment.address if attachment is not None and attachment.address else self._data_addr
         return await probe(check, address, attachment.netns if attachment is not None else "")
+
+    def network_namespace(self, task_id: str) -> Path | None:
+        """Return where a task's network namespace is pinned; None if it has none of its own."""
+        attachment = self._files(task_id).attachment()
+        return Path(attachment.netns) if attachment is not None and attachment.netns else None
 
     def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
         if assignment.local:
@@ -329,8 +360,13 @@ class ContainerExecutor:
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
         if self._logs.is_unfinished(assignment.id):
             self._reopen_log(assignment)
-        await self._teardown.release(assignment.id)
-        await self._aborted_starts.ensure_rolled_back(assignment.id)
+        with self._unsaved.announce_rescue(assignment):
+            await self._teardown.release(assignment.id)
+            await self._aborted_starts.ensure_rolled_back(assignment.id)
+            await self._unsaved.rescue(assignment)
+        if writable_archives(assignment.version.task.container):
+            await run_tree_operation(self._files(assignment.id).sent.delete)
+        await self._image_volumes.adopt(assignment, is_running=False)
         await self._relief.after_release(assignment, was_stopped=assignment.id in self._signalled)
         self._release_ports(assignment, host_ports)
         self._forget(assignment.id)

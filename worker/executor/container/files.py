@@ -26,6 +26,7 @@ from swarmpy.worker.image.types import Image
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.network.attachment import Attachment, ResolvConf
 from swarmpy.worker.oci.inputs import BindMountSpec
+from swarmpy.worker.secrets.trees import WritableCopies
 
 _MODE: Final = 0o644
 _NODE_HOSTS: Final = Path("/etc/hosts")
@@ -41,6 +42,8 @@ class ContainerFiles:
     def __init__(self, task_directory: Path) -> None:
         self._task = task_directory
         self.root = task_directory / "container"
+        self.sent = WritableCopies(task_directory)
+        self.searched_marker = self.root / "searched"  # the stopped task's unsaved files have been kept
 
     def for_task(self, task_id: str) -> ContainerFiles:
         """Return the files of another task."""

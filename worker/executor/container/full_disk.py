@@ -66,7 +66,7 @@ class FullDiskRelief:
         for other in list(self._tasks()):
             if other.service_id == task.service_id and other.id != task.id and other.desired_state is TaskState.RUNNING:
                 self._in_the_way.add(other.id)
-                paths += await self._layer(other.id) + await run_tree_operation(self._writable_mounts, other.id)
+                paths += await self.layer(other.id) + await run_tree_operation(self._writable_mounts, other.id)
         reason = Reason.DISK_HELD_BY_SERVICE if await run_tree_operation(_is_large, paths) else Reason.NONE
         return SwarmError(Code.RESOURCE_EXHAUSTED, error.message, retryable=True, reason=reason)
 
@@ -79,7 +79,7 @@ class FullDiskRelief:
         # The first replica that stops may have freed just enough for the disk not to count as full.
         if task.local or not (task.id in self._in_the_way or await asyncio.to_thread(self._reserve.is_disk_full)):
             return
-        if await run_tree_operation(_is_large, await self._layer(task.id)):
+        if await run_tree_operation(_is_large, await self.layer(task.id)):
             await self._empty_layer(task.id)
         self._in_the_way.discard(task.id)
         if was_stopped and task.desired_state >= TaskState.SHUTDOWN:
@@ -88,14 +88,18 @@ class FullDiskRelief:
     async def unblock_removal(self, task_id: str) -> None:
         """Free the space that containerd needs to record the removal of a container."""
         await self._empty_layer(task_id)
+        await self.lend_space()
+
+    async def lend_space(self) -> None:
+        """Free enough of the reserve for a few records."""
         await asyncio.to_thread(self._reserve.release, 1 / 16)
 
     async def _empty_layer(self, task_id: str) -> None:
-        for directory in await self._layer(task_id):
+        for directory in await self.layer(task_id):
             _log.warning("layer_emptied_on_full_disk", task=task_id)
             await run_tree_operation(remove_contents, directory, ignore_error)
 
-    async def _layer(self, task_id: str) -> list[Path]:
+    async def layer(self, task_id: str) -> list[Path]:
         """Return the host directories of a container's own files. Drivers with block devices have none."""
         try:
             mounts = await self._images.mounts(task_id)

@@ -44,6 +44,7 @@ from swarmpy.worker.oci.mounts import is_on_root
 from swarmpy.worker.oci.spec import build_spec
 from swarmpy.worker.oci.users import User, resolve_user
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
+from swarmpy.worker.secrets.trees import WritableCopies
 from swarmpy.worker.templates import expand_hostname
 
 _LABEL_PREFIX: Final = "swarmpy"
@@ -150,15 +151,21 @@ class ContainerPreparer:
         return tuple(BindMountSpec(str(source), target, read_only=True) for target, source in given.items())
 
     async def provide_archives(
-        self, assignment: Assignment, user: User, mounts: Sequence[BindMountSpec | TmpfsMountSpec]
+        self,
+        assignment: Assignment,
+        user: User,
+        copies: WritableCopies,
+        mounts: Sequence[BindMountSpec | TmpfsMountSpec],
     ) -> tuple[BindMountSpec, ...]:
         """Unpack the task's uploaded files, with mount points for the `mounts` below them, and return their mounts.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if a mount point cannot be created.
         """
-        trees = await self._files.unpack(assignment, (user.uid, user.gid))
-        own = tuple(BindMountSpec(str(source), target, read_only=True) for target, source in trees.items())
+        trees = await self._files.unpack(assignment, (user.uid, user.gid), copies)
+        own = tuple(
+            BindMountSpec(str(path), target, read_only=path.parent != copies.root) for target, path in trees.items()
+        )
         if own:
             builtin = _init_mounts(assignment.version.task.container.init, self._features)
             await create_mount_points(own, (*own, *mounts, *builtin))

@@ -134,7 +134,7 @@ class StatsSampler:
         take_traffic: returns the load balancer's counts since the previous call, or None if they are unavailable.
         take_routes: the same for the responses by route.
         peer_faults: returns the broken paths to other nodes, or None if they are unknown.
-        add_causes: adds what explains a shortage of disk space or memory to a report.
+        add_causes: adds what explains a shortage of disk space or memory, and unsaved files, to a report.
     """
 
     def __init__(

@@ -3,8 +3,9 @@
 The node enforces this, not the manager. Managers may inspect the node, free its disk space and enter service tasks,
 which they created. They may read and replace named volumes, which a service could mount anyway. They may upgrade and
 reboot the node, unless its node.toml has opted out. They may store the blobs of swarm images, which are named only by
-their digests. They may not run, enter or stop standalone containers, replace images with their own data, or change the
-node's membership. SECURITY.md has the same list for administrators.
+their digests. They may stop Docker's Compose projects and copy their data, as a service that mounts Docker's socket
+could. They may not run, enter or stop standalone containers, replace images with their own data, or change the node's
+membership. SECURITY.md has the same list for administrators.
 """
 
 from __future__ import annotations
@@ -107,6 +108,12 @@ _CHECKS: Final[Mapping[str, RequestCheck | None]] = {
     "LocalNetworks/Get": None,
     "LocalNetworks/Remove": None,
     "Machine/Reboot": None,
+    "NodeAdoptions/SurveyNode": None,
+    "NodeAdoptions/InspectProject": None,
+    "NodeAdoptions/PullImage": None,
+    "NodeAdoptions/SaveImage": None,
+    "NodeAdoptions/TakeOver": None,
+    "NodeAdoptions/HandBack": None,
     "NodeBackups/SaveVolumes": None,
     "NodeBackups/VerifyBackup": None,
     "NodeBackups/RestoreFiles": None,

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from swarmpy.model.endpoints import HostPort, PortHistory, SmokeTest, TargetPort
+from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks
 from swarmpy.worker.health.other_listeners import describe_listeners
@@ -17,6 +18,8 @@ from tests.unit.worker.task.test_runner import HEALTH, assignment, runner_harnes
 
 HTTP = TargetPort(80)
 PORTS = HealthCheckConfig(HealthCheckKind.TCP, ports=(HostPort(80, 80),), inferred=True)
+TCP_CHECK = replace(PORTS, inferred=False)
+COMPARISON = SmokeTest(80, reference_address="192.0.2.1", reference_port=20000)
 REFUSED = ProbeResult(False, "nothing listens", refused=frozenset({HTTP}))
 TIMEOUT = ProbeResult(False, "no response", is_unanswered=True)
 NOT_HTTP = ProbeResult(False, "not HTTP")
@@ -26,9 +29,10 @@ def status(code):
     return ProbeResult(code < 400, f"GET /: status {code}", http_status=code)
 
 
-async def start(harness, **history):
-    harness.executor.plan = TaskHealthChecks(readiness=PORTS)
-    await harness.put(msgspec.structs.replace(assignment(), port_history=PortHistory(served=(HTTP,), **history)))
+async def start(harness, desired=TaskState.RUNNING, plan=None, **history):
+    harness.executor.plan = plan or TaskHealthChecks(readiness=PORTS)
+    history = PortHistory(served=(HTTP,), **history)
+    await harness.put(msgspec.structs.replace(assignment(), desired_state=desired, port_history=history))
 
 
 async def test_a_task_in_probation_resolves_but_gets_no_traffic():
@@ -40,14 +44,27 @@ async def test_a_task_in_probation_resolves_but_gets_no_traffic():
         assert (harness.status().ready, harness.status().closed_ports) == (True, ())
 
 
+def respond(harness, monkeypatch, old, new):
+    """Return the responses of the old task, the new one and its port, which a test may change."""
+    responses = {"old": old, "new": new, "port": ProbeResult(True)}
+
+    async def probe(_task, _ports, check):
+        if check.headers:
+            return responses["old" if check.ports[0].address else "new"]
+        return responses["port"] if check.inferred else ProbeResult(True)
+
+    monkeypatch.setattr(harness.executor, "probe", probe)
+    return responses
+
+
 @pytest.mark.parametrize(
     ("old", "new", "is_ready"),
     [
         (status(200), status(500), False),
-        (status(404), status(502), False),
+        (status(200), status(404), False),
         (status(200), TIMEOUT, False),
-        (status(200), status(404), True),
-        (status(200), status(503), True),
+        (status(200), status(503), False),
+        (status(200), status(302), True),
         (status(200), NOT_HTTP, True),
         (status(500), status(500), True),
         (NOT_HTTP, TIMEOUT, True),
@@ -55,38 +72,110 @@ async def test_a_task_in_probation_resolves_but_gets_no_traffic():
     ],
 )
 async def test_the_smoke_test_fails_only_what_the_old_task_handles(monkeypatch, old, new, is_ready):
-    responses = {"192.0.2.1": old, "": new}
-
-    async def probe(_task, _ports, check):
-        return responses[check.ports[0].address] if check.kind is HealthCheckKind.HTTP else ProbeResult(True)
-
     async with runner_harness() as harness:
-        monkeypatch.setattr(harness.executor, "probe", probe)
-        await start(harness, smoke_test=SmokeTest(80, reference_address="192.0.2.1", reference_port=20000))
+        responses = respond(harness, monkeypatch, old, new)
+        await start(harness, smoke_test=COMPARISON)
         await harness.clock.advance(60.0)
         assert harness.status().ready is is_ready
         if not is_ready:
-            expected = f"{new.output}, but the previous version responds with {old.http_status}"
-            assert (harness.status().not_ready_reason, harness.status().closed_ports) == (expected, (HTTP,))
-        responses[""] = status(200)
+            expected = f"{new.output}, but the previous version responds with {old.http_status} (host localhost); if"
+            assert harness.status().not_ready_reason.startswith(expected)
+            reason = Reason.NONE if new in (TIMEOUT, status(503)) else Reason.SMOKE_TEST_FAILED
+            assert (harness.status().reason, harness.status().closed_ports) == (reason, (HTTP,))
+        responses["new"] = status(200)
         await harness.clock.advance(5.0)
-        assert harness.status().ready
+        assert (harness.status().ready, harness.status().closed_ports, harness.status().reason) == (True, (), "")
 
 
-@pytest.mark.parametrize("later", [status(500), TIMEOUT, NOT_HTTP])
-async def test_a_failed_smoke_test_is_not_passed_by_a_later_failure_of_the_old_task(monkeypatch, later):
-    responses = {"192.0.2.1": status(200), "": status(500)}
-
-    async def probe(_task, _ports, check):
-        return responses[check.ports[0].address] if check.kind is HealthCheckKind.HTTP else ProbeResult(True)
-
+async def test_the_old_task_is_probed_before_stop_first_stops_it(monkeypatch):
     async with runner_harness() as harness:
-        monkeypatch.setattr(harness.executor, "probe", probe)
-        await start(harness, smoke_test=SmokeTest(80, reference_address="192.0.2.1", reference_port=20000))
+        responses = respond(harness, monkeypatch, status(200), status(400))
+        await start(harness, TaskState.READY, smoke_test=COMPARISON)
+        assert (harness.status().state, harness.status().previous_http_status) == (TaskState.READY, 200)
+        responses["old"] = TIMEOUT
+        await start(harness, smoke_test=SmokeTest(80, previous_status=400))
         await harness.clock.advance(10.0)
-        responses["192.0.2.1"] = later
+        assert (harness.status().http_status, harness.status().reason) == (400, Reason.SMOKE_TEST_FAILED)
+
+
+async def test_the_stored_status_stands_in_for_an_old_task_that_does_not_respond(monkeypatch):
+    async with runner_harness() as harness:
+        respond(harness, monkeypatch, TIMEOUT, status(404))
+        await start(harness, smoke_test=msgspec.structs.replace(COMPARISON, previous_status=200))
+        await harness.clock.advance(1.0)
+        assert (harness.status().previous_http_status, harness.status().reason) == (200, Reason.SMOKE_TEST_FAILED)
+
+
+async def test_a_failing_first_version_gets_traffic_once_the_user_accepts_it(monkeypatch):
+    async with runner_harness() as harness:
+        respond(harness, monkeypatch, None, status(500))
+        await start(harness, smoke_test=SmokeTest(80, is_http=True))
+        await harness.clock.advance(10.0)
+        await start(harness)  # as for an outdated task, after a change of leader
         await harness.clock.advance(10.0)
         assert (harness.status().ready, harness.status().reason) == (False, Reason.SMOKE_TEST_FAILED)
+        await start(harness, smoke_test=SmokeTest(80, is_http=True, only_warns=True))
+        await harness.clock.advance(5.0)
+        assert (harness.status().ready, harness.status().http_status) == (True, 500)
+
+
+async def test_a_port_that_is_not_known_to_speak_http_gets_no_request(monkeypatch):
+    async with runner_harness() as harness:
+        respond(harness, monkeypatch, None, status(500))
+        await start(harness, smoke_test=SmokeTest(80))
+        await harness.clock.advance(1.0)
+        assert (harness.status().ready, harness.status().http_status) == (True, 0)
+
+
+@pytest.mark.parametrize("plan", [TaskHealthChecks(HEALTH, ports=PORTS), TaskHealthChecks(readiness=TCP_CHECK)])
+@pytest.mark.parametrize(("code", "is_ready"), [(404, True), (500, False)])
+async def test_only_a_server_error_fails_beside_a_passing_check(monkeypatch, plan, code, is_ready):
+    async with runner_harness() as harness:
+        respond(harness, monkeypatch, status(200), status(code))
+        await start(harness, plan=plan, smoke_test=COMPARISON)
+        await harness.clock.advance(10.0)
+        found = harness.status()
+        assert (found.ready, bool(found.ready_since), found.closed_ports) == (is_ready, is_ready, ())
+        assert (found.http_status, found.reason) == (code, "" if is_ready else Reason.SMOKE_TEST_FAILED)
+
+
+async def test_the_smoke_test_of_a_healthy_task_waits_for_its_port(monkeypatch):
+    async with runner_harness() as harness:
+        responses = respond(harness, monkeypatch, status(200), TIMEOUT)
+        responses["port"] = REFUSED
+        await start(harness, plan=TaskHealthChecks(HEALTH, ports=PORTS), smoke_test=COMPARISON)
+        await harness.clock.advance(100.0)
+        assert (harness.status().closed_ports, harness.status().reason) == ((HTTP,), "")
+        responses |= {"port": ProbeResult(True), "new": status(500)}
+        await harness.clock.advance(2.0)
+        assert (harness.status().ready, harness.status().reason) == (False, Reason.SMOKE_TEST_FAILED)
+
+
+@pytest.mark.parametrize(
+    ("listeners", "reason"),
+    [
+        ((), Reason.NONE),
+        ((Listener("0.0.0.0", 4369, 1),), Reason.AWAITS_EXPOSED_PORT),
+        ((Listener("127.0.0.1", 80, 1),), Reason.LISTENS_ELSEWHERE),
+    ],
+)
+async def test_a_task_may_still_open_a_port_that_its_image_exposes(listeners, reason):
+    async with runner_harness() as harness:
+        harness.executor.probes["/"] = replace(REFUSED, listeners=listeners)
+        await start(harness, plan=TaskHealthChecks(readiness=replace(PORTS, exposed=frozenset({80, 4369}))))
+        await harness.clock.advance(60.0)
+        assert (harness.status().closed_ports, harness.status().reason) == ((HTTP,), reason)
+
+
+@pytest.mark.parametrize(("scheme", "reason"), [("https", Reason.LISTENS_ELSEWHERE), ("", Reason.NONE)])
+async def test_a_task_that_serves_a_published_port_instead_of_its_route_listens_elsewhere(scheme, reason):
+    async with runner_harness() as harness:
+        listeners, published = (Listener("0.0.0.0", 8000, 1),), frozenset({TargetPort(8000)})
+        harness.executor.probes["/"] = replace(REFUSED, listeners=listeners, listening=published)
+        plan = TaskHealthChecks(readiness=replace(PORTS, ports=(HostPort(80, 80), HostPort(8000, 8000))))
+        await start(harness, plan=plan, smoke_test=SmokeTest(80, scheme=scheme))
+        await harness.clock.advance(10.0)
+        assert (harness.status().closed_ports, harness.status().reason) == ((HTTP,), reason)
 
 
 async def test_a_closed_port_is_explained_by_the_other_listeners():

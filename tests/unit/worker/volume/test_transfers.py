@@ -150,6 +150,21 @@ async def test_an_export_can_be_imported_with_the_labels_of_the_volume(node: Vol
     assert node.volumes.get(STAGED).labels[STACK_LABEL] == "shop"
 
 
+async def test_an_archive_that_is_one_level_too_deep_is_refused(node: VolumeNode, tmp_path: Path) -> None:
+    def packed(name: str) -> bytes:
+        with tarfile.open(fileobj=(out := io.BytesIO()), mode="w") as tar:
+            tar.add(tmp_path / "top" / name, name)
+        return out.getvalue()
+
+    (tmp_path / "top/data/base").mkdir(parents=True)
+    with pytest.raises(SwarmError, match="all files of the archive are below 'data'"):
+        await node.transfers.import_(ID, "db", chunks(packed("./data")))
+    assert rows(node) == {"db": "old"}
+    await node.transfers.import_(ID, "db", chunks(packed(".")))
+    (node.volumes.data_dir("db") / "data").mkdir()
+    await node.transfers.import_("t2", "db", chunks(packed("data")))
+
+
 async def test_an_archive_without_a_root_entry_keeps_the_mode_of_the_volume(node: VolumeNode) -> None:
     node.volumes.data_dir("db").chmod(0o770)
     await node.transfers.import_(ID, "db", chunks(archive(("rows", "new"))))

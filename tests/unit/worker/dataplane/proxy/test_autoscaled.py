@@ -1,4 +1,4 @@
-"""Clients of a service that is autoscaled, or scales to zero."""
+"""Clients of a service that is autoscaled, scales to zero, or is being updated."""
 
 import asyncio
 import socket
@@ -22,6 +22,7 @@ from tests.support.balancer import SERVICE, TARGET, backend, echo, rig
 from tests.support.http_peers import named_backend, read_response
 
 IDLE = {SERVICE: ServiceEndpoint(SERVICE, "web", scales_to_zero=True)}
+UPDATING = {SERVICE: ServiceEndpoint(SERVICE, "web", is_updating=True)}
 
 
 async def test_waiting_client_is_reported_repeatedly_and_outlasts_the_usual_timeout():
@@ -41,9 +42,10 @@ async def test_waiting_client_is_reported_repeatedly_and_outlasts_the_usual_time
             assert await reader.read() == b"awake"
 
 
-async def test_waiting_clients_reach_the_first_task_a_few_at_a_time():
+@pytest.mark.parametrize("services", [IDLE, UPDATING])
+async def test_waiting_clients_reach_the_first_task_a_few_at_a_time(services):
     async with rig() as made:
-        made.balancer.apply(IDLE, {SERVICE: ()})
+        made.balancer.apply(services, {SERVICE: ()})
         clients = [await made.open() for _ in range(21)]
         await until(lambda: made.counters().held == 21)
         made.set_ready_backends([await made.servers.start("task", echo)])
@@ -51,6 +53,16 @@ async def test_waiting_clients_reach_the_first_task_a_few_at_a_time():
         for reader, writer in clients:
             writer.write(b"hi")
             assert await reader.readexactly(2) == b"hi"
+
+
+async def test_a_client_waits_for_an_update_no_longer_than_for_a_service_at_zero():
+    async with rig() as made:
+        made.balancer.apply(UPDATING, {SERVICE: ()})
+        await made.open()
+        await until(lambda: made.counters().held == 1)
+        await made.clock.advance(WAKE_TIMEOUT_S)
+        await until(lambda: made.counters().refused == 1)
+        assert made.woken == []
 
 
 async def test_client_is_refused_if_no_task_starts():

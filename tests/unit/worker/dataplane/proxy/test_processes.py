@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol, Backend, ServicePort
+from swarmpy.model.endpoints import WAKE_TIMEOUT_S, AppProtocol, Backend, ServiceEndpoint, ServicePort
 from swarmpy.model.version_counts import REPORT_INTERVAL_S
 from swarmpy.worker.dataplane.balancer_processes import channel, messages
 from swarmpy.worker.dataplane.balancer_processes.balancers import RESTART_DELAY_S, LoadBalancerGroup
@@ -145,6 +145,36 @@ async def test_withdrawn_task_is_busy_until_no_process_has_connections() -> None
         await speaks(there)
         await close_connection(there[1])
         await until(lambda: n.said_busy == frozenset())
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_requests_in_every_process_wait_for_the_new_task_unless_the_update_pauses(is_paused: bool) -> None:
+    port = ServicePort(TARGET, app_protocol=AppProtocol.HTTP)
+    updating = ServiceEndpoint(SERVICE, "web", ports=(port,), is_updating=True)
+
+    async def read_status(reader: asyncio.StreamReader) -> int:
+        return int((await read_response(reader)).status.split()[1])
+
+    async def post_to_each_process() -> list[asyncio.StreamReader]:
+        streams = [await n.open(), await n.open()]
+        for _, writer in streams:
+            writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi")
+        await settle()
+        return [reader for reader, _ in streams]
+
+    async with node(1, port) as n:
+        n.balancers.apply({SERVICE: updating}, {SERVICE: ()})
+        waiting = await post_to_each_process()
+        sock = socket.create_server(("127.0.0.1", 0))
+        n.key = ListenKey(*sock.getsockname())
+        await n.balancers.listen(n.key, sock, "other", port)
+        others = await post_to_each_process()
+        n.balancers.apply({SERVICE: replace(updating, is_updating=not is_paused)}, {SERVICE: ()})
+        await n.clock.advance(WAKE_TIMEOUT_S - 20)
+        # These responses also show that each process has checked its deadlines.
+        assert [await read_status(reader) for reader in others] == [503, 503]
+        n.ready([await n.peers.start("new", named_backend(b"new"))])
+        assert [await read_status(reader) for reader in waiting] == [503 if is_paused else 200] * 2
 
 
 async def test_requests_to_an_unreachable_task_are_resent_in_every_process() -> None:
@@ -295,7 +325,7 @@ async def test_tcp_ports_stay_open_until_children_have_announced_close() -> None
 async def test_child_that_starts_during_shutdown_is_not_awaited() -> None:
     ours, theirs = socket.socketpair()
     with theirs:
-        child = LoadBalancerSubprocess(ours, FakeClock(), lambda: None)
+        child = LoadBalancerSubprocess(ours, FakeClock(), {}, lambda: None)
         watching = asyncio.create_task(child.watch())
         await child.stop(messages.ShutdownPhase.ANNOUNCE, 1.0)
         theirs.sendall(encode(messages.Counts(rows=(TrafficCounterRow(SERVICE, TARGET),))))

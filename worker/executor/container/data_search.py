@@ -1,0 +1,162 @@
+"""The search for data among the files that end with a task. The functions block.
+
+A running container may change its files at any time, so the search follows no link and opens only regular files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import itertools
+import os
+import posixpath
+import stat
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from swarmpy.worker.volume.database_files import DATABASE_MARKERS, JOURNAL_SUFFIXES
+
+MAX_DEPTH: Final = 64
+MAX_PATH_BYTES: Final = 2048
+"""Longer paths of directories are skipped, since the files in them might have no valid path on the node."""
+
+_DISPOSABLE_PATHS: Final = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/", "/var/lib/dnf/", "/var/lib/rpm/")
+_DISPOSABLE_DIRECTORIES: Final = frozenset(
+    {"log", "logs", "tmp", "temp", "caches", "__pycache__", "node_modules", ".npm", ".pki", ".venv", ".next"}
+)
+_CACHE_SUFFIXES: Final = ("/cache", ".cache", "_cache", "-cache")
+_DISPOSABLE_SUFFIXES: Final = (".log", ".pid", ".pyc", ".tmp", ".cache", "-shm", "nohup.out")
+_DATABASE_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3", ".duckdb", ".mdb", ".rdb", ".aof")
+_SQLITE_HEADER: Final = b"SQLite format 3\0"
+_SQLITE_MIN_PAGE_BYTES: Final = 512
+_CHANGED_MEANWHILE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+class SearchRoot(NamedTuple):
+    """A directory or file on the node that a container has at `target`.
+
+    Attributes:
+        since_ns: files that were modified earlier came from the image. In sent files, the time of the unchanged ones.
+        is_sent: it is a copy of sent files, in which every change counts. Elsewhere only databases do.
+        is_for_data: it is an anonymous volume in which every write counts too.
+    """
+
+    source: Path
+    target: str
+    since_ns: int
+    is_sent: bool = False
+    is_for_data: bool = False
+
+    def is_written(self, info: os.stat_result) -> bool:
+        is_new = info.st_mtime_ns != self.since_ns if self.is_sent else info.st_mtime_ns >= self.since_ns
+        return is_new and info.st_size > 0 and stat.S_ISREG(info.st_mode)
+
+    def host_path(self, path: str) -> Path:
+        return self.source / posixpath.relpath(path, self.target)
+
+
+class DataFile(NamedTuple):
+    """A file that has data, or a directory if `path` ends with `/`. The path is that in the container."""
+
+    root: SearchRoot
+    path: str
+    is_database: bool
+
+
+def find_data(roots: Iterable[SearchRoot], max_entries: int | None = None) -> Iterator[DataFile]:
+    """Yield the data among the first `max_entries` files and directories, some of it twice. Raises OSError."""
+    return filter(None, itertools.islice(itertools.chain.from_iterable(map(_search_root, roots)), max_entries))
+
+
+def _search_root(root: SearchRoot) -> Iterator[DataFile | None]:
+    directory = f"{root.target.rstrip('/')}/"
+    if root.source.is_file():
+        directory = f"{posixpath.dirname(root.target).rstrip('/')}/"
+        is_data = root.is_written(root.source.stat()) and not root.target.endswith(_DISPOSABLE_SUFFIXES)
+        if is_data and not _is_in_disposable(directory):
+            yield DataFile(root, root.target, root.target.endswith(_DATABASE_SUFFIXES))
+    elif not _is_in_disposable(directory):
+        yield from _search_directory(root, None, str(root.source), directory)
+
+
+def is_within_limits(directory: str) -> bool:
+    return directory.count("/") <= MAX_DEPTH and len(os.fsencode(directory)) <= MAX_PATH_BYTES
+
+
+def is_database_path(path: str) -> bool:
+    """Return whether a container's file is a database, as far as its path shows."""
+    is_named_so = posixpath.basename(path) in DATABASE_MARKERS or path.endswith(_DATABASE_SUFFIXES)
+    return is_named_so and not _is_in_disposable(path)
+
+
+def _is_in_disposable(directory: str) -> bool:
+    return any(_is_disposable(directory[: end + 1]) for end, char in enumerate(directory) if char == "/")
+
+
+def _is_disposable(directory: str) -> bool:
+    path = directory[:-1].lower()
+    is_named_so = path.rpartition("/")[2] in _DISPOSABLE_DIRECTORIES or path.endswith(_CACHE_SUFFIXES)
+    return is_named_so or directory in _DISPOSABLE_PATHS
+
+
+def _search_directory(root: SearchRoot, parent: int | None, name: str, directory: str) -> Iterator[DataFile | None]:
+    """Yield a result for each entry below a directory, so that the caller can count them."""
+    with contextlib.ExitStack() as stack:
+        try:
+            descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+            stack.callback(os.close, descriptor)
+            entries = stack.enter_context(os.scandir(descriptor))
+        except OSError as error:
+            if error.errno not in _CHANGED_MEANWHILE:
+                raise
+            return
+        for entry in entries:
+            if entry.is_dir(follow_symlinks=False):
+                yield None
+                below = f"{directory}{entry.name}/"
+                if not _is_disposable(below) and is_within_limits(below):
+                    yield from _search_directory(root, descriptor, entry.name, below)
+                continue
+            try:
+                found = _classify(root, descriptor, entry, directory)
+            except FileNotFoundError:
+                found = None
+            yield found
+
+
+def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory: str) -> DataFile | None:
+    name, info = entry.name, entry.stat(follow_symlinks=False)
+    if not root.is_written(info):
+        return None
+    if name in DATABASE_MARKERS:
+        return DataFile(root, directory, is_database=True)
+    if name.endswith(JOURNAL_SUFFIXES):  # it may have all the writes so far
+        database = next(name.removesuffix(one) for one in JOURNAL_SUFFIXES if name.endswith(one))
+        if database.endswith(_DATABASE_SUFFIXES) or _is_sqlite(parent, database):
+            return DataFile(root, directory + database, is_database=True)
+    if name.endswith(_DATABASE_SUFFIXES) or (info.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and _is_sqlite(parent, name)):
+        return DataFile(root, directory + name, is_database=True)
+    is_disposable = name.endswith(_DISPOSABLE_SUFFIXES) or ".log." in name
+    is_data = (root.is_sent or root.is_for_data) and not is_disposable
+    return DataFile(root, directory + name, is_database=False) if is_data else None
+
+
+def _is_sqlite(parent: int, name: str) -> bool:
+    try:
+        pinned = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+    except FileNotFoundError:
+        return False
+    try:
+        if not stat.S_ISREG(os.fstat(pinned).st_mode):
+            return False
+        with Path(f"/proc/self/fd/{pinned}").open("rb", buffering=0) as file:
+            return file.read(len(_SQLITE_HEADER)) == _SQLITE_HEADER
+    finally:
+        os.close(pinned)
+
+
+def with_journals(found: DataFile) -> list[str]:
+    """Return the paths that must be kept together, some of which may not exist."""
+    has_journals = found.is_database and not found.path.endswith("/") and found.path != found.root.target
+    return [found.path, *(found.path + suffix for suffix in JOURNAL_SUFFIXES if has_journals)]

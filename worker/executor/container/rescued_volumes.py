@@ -1,0 +1,149 @@
+"""The volumes in which a node keeps the unsaved files of stopped tasks. The functions block.
+
+They are ordinary named volumes, with a record beside the data. Labels would not do, since any service can set those.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import posixpath
+import shutil
+import stat
+from collections import defaultdict
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from swarmpy.files import sync_file_system, write_atomic
+from swarmpy.model.base import Model
+from swarmpy.model.unsaved_files import UnsavedFiles
+from swarmpy.trees import iter_names
+from swarmpy.worker.executor.container.data_search import DataFile, is_within_limits, with_journals
+from swarmpy.worker.volume.store import VolumeStore
+
+MAX_PER_REPLICA: Final = 5
+MAX_EXTRA_BYTES: Final = 1 << 30
+MAX_PER_NODE: Final = 500
+_RECORD_FILE: Final = "rescue.json"
+_log: Final = structlog.get_logger()
+
+
+class Rescue(Model, frozen=True):
+    """The record of a volume with the unsaved files of a task of `replica`, which ran for `lifetime_s`."""
+
+    files: UnsavedFiles
+    replica: str
+    stopped_at: float
+    lifetime_s: float
+    size_bytes: int = 0
+
+
+def choose_expired(rescues: Iterable[Rescue]) -> list[Rescue]:
+    """Return the rescues that exceed the bounds.
+
+    The task that ran longest probably has the most data, and a crash loop after it must not displace that. So each
+    replica keeps that task's files and its latest ones, whatever their size.
+    """
+    by_replica = defaultdict[str, list[Rescue]](list)
+    for rescue in sorted(rescues, key=lambda one: -one.lifetime_s):
+        by_replica[rescue.replica].append(rescue)
+    expired, essential, extra = [], [], []
+    for own in by_replica.values():
+        latest = max(own, key=lambda one: one.stopped_at)
+        kept = [one for one in own if one is own[0] or one is latest]
+        essential += kept
+        count, size_bytes = len(kept), 0
+        for rescue in (one for one in own[1:] if one is not latest):
+            if count < MAX_PER_REPLICA and size_bytes + rescue.size_bytes <= MAX_EXTRA_BYTES:
+                count, size_bytes = count + 1, size_bytes + rescue.size_bytes
+                extra.append(rescue)
+            else:
+                expired.append(rescue)
+    ranked = [one for group in (essential, extra) for one in sorted(group, key=lambda one: -one.lifetime_s)]
+    return expired + ranked[MAX_PER_NODE:]
+
+
+def read_rescues(volumes: VolumeStore) -> list[Rescue]:
+    """Return the node's rescues, except those whose volume a user has since mounted in a service, or replaced."""
+    found = []
+    for path in volumes.directory().glob(f"*/{_RECORD_FILE}"):
+        try:
+            rescue = msgspec.json.decode(path.read_bytes(), type=Rescue)
+        except (FileNotFoundError, msgspec.DecodeError) as error:
+            _log.warning("rescue_record_unreadable", path=str(path), error=str(error))
+            continue
+        volume = volumes.find(path.parent.name)
+        if volume is not None and volume.name == rescue.files.volume and not volume.used_at:
+            found.append(rescue)
+    return found
+
+
+def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile]) -> None:
+    """Put a stopped task's data into the rescue's existing volume, and write the record. This can be repeated.
+
+    Raises:
+        OSError, SwarmError: the disk is full or failing.
+    """
+    data_dir, base = volumes.data_dir(rescue.files.volume), rescue.files.directory
+    size_bytes = 0
+    for one in found:
+        for path in with_journals(one):
+            source, relative = one.root.host_path(path), Path(posixpath.relpath(path, base))
+            if os.path.lexists(source) and _create_parents(data_dir, relative, source, one.root.source):
+                size_bytes += _link_tree(source, data_dir / relative)
+    sync_file_system(data_dir)
+    record = msgspec.structs.replace(rescue, size_bytes=size_bytes)
+    write_atomic(data_dir.with_name(_RECORD_FILE), msgspec.json.encode(record))
+
+
+def _create_parents(data_dir: Path, relative: Path, source: Path, top: Path) -> bool:
+    """Create the directories above a file like those above its source. Return False if a link is in the way."""
+    for parent, like in reversed(list(zip(relative.parents, source.parents, strict=False))):
+        directory = data_dir / parent
+        if not _create_directory(directory):
+            return False
+        if like.is_relative_to(top):
+            _copy_owner_and_mode(directory, like.lstat())
+    return True
+
+
+def _create_directory(path: Path) -> bool:
+    """Return whether there is a directory now. One mount of the task may have had a link where another covered it."""
+    if not os.path.lexists(path):
+        path.mkdir(mode=0o755)
+    return stat.S_ISDIR(path.lstat().st_mode)
+
+
+def _link_tree(source: Path, target: Path) -> int:
+    """Hard-link a file or the files of a directory, which takes no space, or else copy them. Return their size."""
+    info = source.lstat()
+    if stat.S_ISDIR(info.st_mode):
+        if not is_within_limits(str(target)) or not _create_directory(target):
+            return 0
+        _copy_owner_and_mode(target, info)
+        return sum(_link_tree(source / name, target / name) for name in iter_names(source))
+    if not os.path.lexists(target) and (stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode)):
+        try:
+            os.link(source, target, follow_symlinks=False)
+        except OSError as error:
+            if error.errno not in (errno.EXDEV, errno.EPERM, errno.EMLINK):
+                raise
+            _copy_file(source, target, info)
+    return info.st_size
+
+
+def _copy_file(source: Path, target: Path, info: os.stat_result) -> None:
+    partial = target.with_name(".rescue-partial")
+    partial.unlink(missing_ok=True)
+    shutil.copy2(source, partial, follow_symlinks=False)
+    os.chown(partial, info.st_uid, info.st_gid, follow_symlinks=False)
+    partial.rename(target)
+
+
+def _copy_owner_and_mode(directory: Path, info: os.stat_result) -> None:
+    os.chown(directory, info.st_uid, info.st_gid)
+    directory.chmod(stat.S_IMODE(info.st_mode))

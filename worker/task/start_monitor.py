@@ -1,0 +1,151 @@
+"""Observation of a service container's start: whether it listens, and how far its first start on new data has got."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.model.states import Runtime
+from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.machine.listening_ports import listeners_in_session, sent_datagrams, tcp_listeners
+from swarmpy.worker.machine.namespace import open_in
+from swarmpy.worker.task.state import Process
+from swarmpy.worker.task.tracked_task import TrackedTask
+from swarmpy.worker.volume.first_start import FirstStartProgress, FirstStartRecords, StartObservations
+from swarmpy.worker.volume.store import FirstStart
+
+FIRST_INTERVAL_S: Final = 0.25
+MAX_FIRST_START_INTERVAL_S: Final = 1.0
+MAX_INTERVAL_S: Final = 30.0
+_log = structlog.get_logger()
+
+
+class StartMonitor:
+    """Sets `has_listened`, `is_initializing` and `half_initialized` in the statuses of service containers."""
+
+    def __init__(
+        self,
+        records: FirstStartRecords,
+        written_volumes: Callable[[Assignment], set[str]],
+        network_namespace: Callable[[str], Path | None],
+        is_live: Callable[[str], bool],
+        clock: Clock,
+    ) -> None:
+        """
+        Args:
+            network_namespace: returns where a task's namespace is pinned; None on the host's network.
+            is_live: returns whether a task may still be running.
+        """
+        self._records = records
+        self._written_volumes = written_volumes
+        self._network_namespace = network_namespace
+        self._is_live = is_live
+        self._clock = clock
+
+    async def before_prepare(self, tracked: TrackedTask) -> None:
+        with _logging_errors(tracked):
+            if names := self._volumes(tracked):
+                tracked.unused_volumes |= await asyncio.to_thread(self._records.find_unused, names)
+
+    async def before_start(self, tracked: TrackedTask) -> bool:
+        """Begin the task's first starts. Return whether there is anything to save and report about them."""
+        task = tracked.assignment
+        with _logging_errors(tracked):
+            if names := self._volumes(tracked):
+                start = FirstStart(task.id, task.version.name)
+                await asyncio.to_thread(self._records.begin, names, tracked.unused_volumes, start, self._is_live)
+                progress = await asyncio.to_thread(self._records.advance, names, task.id, StartObservations())
+                tracked.has_new_data = progress.has_new_data
+                tracked.first_start_until = self._clock.now() + task.first_start_s if progress.unfinished else 0.0
+                await self.refresh(tracked)
+        return bool(tracked.first_start_until or tracked.half_initialized)
+
+    async def after_exit(self, tracked: TrackedTask, *, has_finished: bool) -> None:
+        """Judge the first starts of a task that still has its network namespace."""
+        if not tracked.first_start_until:
+            return
+        with _logging_errors(tracked):
+            seen = StartObservations(
+                has_succeeded=has_finished or tracked.status.has_listened,
+                was_ready=bool(tracked.status.ready_since),
+                has_looked_up_names=await asyncio.to_thread(self._has_sent_datagrams, tracked.id),
+            )
+            await asyncio.to_thread(self._records.end, self._volumes(tracked), tracked.id, seen)
+            await self.refresh(tracked)
+
+    async def refresh(self, tracked: TrackedTask) -> None:
+        """Set `tracked.half_initialized` from the volumes' records, after applying the user's acceptance."""
+        with _logging_errors(tracked):
+            names, task = self._volumes(tracked), tracked.assignment
+            if task.accepts_data:
+                await asyncio.to_thread(self._records.accept, names)
+            tracked.half_initialized = await asyncio.to_thread(self._records.half_initialized, names, task.version.name)
+
+    async def watch(self, tracked: TrackedTask, publish: Callable[..., None]) -> None:
+        """Poll a running task until it listens or ends. `publish` is `TaskOperations.publish`."""
+        task, interval_s = tracked.assignment, FIRST_INTERVAL_S
+        if task.local or task.version.task.runtime is not Runtime.CONTAINER:
+            return
+        is_first = bool(tracked.first_start_until)
+        # A service with ports is known to be a server.
+        while is_first or not (task.version.ports or tracked.status.has_listened):
+            await self._clock.sleep(interval_s)
+            if tracked.process is not Process.RUNNING:
+                return
+            with _logging_errors(tracked):
+                status = tracked.status
+                listens = status.has_listened or await asyncio.to_thread(self._is_listening, tracked.id, status.pid)
+                progress = await self._advance(tracked, listens=listens) if is_first else FirstStartProgress()
+                is_first, is_in_time = bool(progress.unfinished), self._clock.now() < tracked.first_start_until
+                status, is_initializing = tracked.status, progress.has_database and is_in_time
+                is_changed = (listens, is_initializing) != (status.has_listened, status.is_initializing)
+                if is_changed and not status.state.is_stopped:
+                    publish(tracked, has_listened=listens, is_initializing=is_initializing)
+            is_urgent = is_first and self._clock.now() < tracked.first_start_until
+            interval_s = min(2 * interval_s, MAX_FIRST_START_INTERVAL_S if is_urgent else MAX_INTERVAL_S)
+
+    async def _advance(self, tracked: TrackedTask, *, listens: bool) -> FirstStartProgress:
+        status = tracked.status
+        # A database that has only a Unix socket never listens.
+        has_lasted = status.ready and not status.closed_ports and self._clock.now() >= tracked.first_start_until
+        seen = StartObservations(has_succeeded=listens or has_lasted, was_ready=status.ready)
+        progress = await asyncio.to_thread(self._records.advance, self._volumes(tracked), tracked.id, seen)
+        tracked.has_new_data = tracked.has_new_data or progress.has_new_data
+        return progress
+
+    def _volumes(self, tracked: TrackedTask) -> set[str]:
+        return self._written_volumes(tracked.assignment) if tracked.assignment.first_start_s else set()
+
+    def _is_listening(self, task_id: str, pid: int) -> bool:
+        """Return whether other hosts can connect to a task. An import's temporary server is only on loopback."""
+        namespace = self._network_namespace(task_id)
+        found = listeners_in_session(pid) if namespace is None else open_in(namespace, tcp_listeners)
+        return any(not _is_loopback(one.address) for one in found)
+
+    def _has_sent_datagrams(self, task_id: str) -> bool:
+        namespace = self._network_namespace(task_id)
+        try:
+            return namespace is None or open_in(namespace, sent_datagrams) > 0
+        except SwarmError:  # a reboot has removed the namespace
+            return False
+
+
+def _is_loopback(address: str) -> bool:
+    return ip_address(address.removeprefix("::ffff:") if "." in address else address).is_loopback
+
+
+@contextmanager
+def _logging_errors(tracked: TrackedTask) -> Iterator[None]:
+    """A full disk or a shortage of descriptors or threads must not keep a replica from its data."""
+    try:
+        yield
+    except (SwarmError, OSError, RuntimeError) as error:
+        _log.warning("task_start_not_observed", task=tracked.id, error=str(error))
