@@ -24,7 +24,7 @@ COLUMNS: Final = {"ID": "ID", "SERVICE": "Service", "STEP": "Step", "SINCE": "Si
 
 @click.group(cls=CommandGroup)
 def operation() -> None:
-    """List and cancel upgrades, reboots, drains, the mesh conversion, transfers of volumes and backups."""
+    """List and cancel deploys, upgrades, reboots, drains, the mesh conversion, transfers of volumes and backups."""
 
 
 @operation.command()
@@ -42,8 +42,8 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
 def cancel(session: Session, refs: Sequence[str]) -> int:
     """Cancel operations.
 
-    An upgrade is rolled back, a drained node becomes active again, and the replicas of a transfer return to their
-    previous data, unless they have been given the new data already.
+    A deploy or an upgrade is rolled back, a drained node becomes active again, and the replicas of a transfer return
+    to their previous data, unless they have been given the new data already.
     """
 
     async def cancel_one(client: Client, ref: str) -> None:
@@ -52,6 +52,8 @@ def cancel(session: Session, refs: Sequence[str]) -> int:
             await follow_cancellation(session, client, canceled.object_id)
         elif canceled.kind == OperationKind.UPGRADE:
             session.echo(f"Rolling back {canceled.label}: see `swarmpy swarm upgrade`.")
+        elif canceled.kind == OperationKind.DEPLOY:
+            session.echo(f"Rolling back {canceled.label}: see `swarmpy stack wait {canceled.stack}`.")
         elif canceled.kind == OperationKind.CONVERSION:
             session.echo(f"Canceled {canceled.label}. Any node that has switched stays on it: see `swarmpy node ls`.")
         else:

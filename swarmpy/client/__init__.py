@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from swarmpy.model.backup_policy import BackupMode, BackupPolicy
     from swarmpy.model.backup_target import TargetCredentials
     from swarmpy.model.config import ConfigSpec
+    from swarmpy.model.deploy_run import DesiredService
     from swarmpy.model.issues import ClusterIssue, Remedy
     from swarmpy.model.mesh import MeshSpec
     from swarmpy.model.network import NetworkSpec
@@ -104,6 +105,7 @@ __all__ = [
     "Consensus",
     "ConsensusMember",
     "ContainerSpec",
+    "DesiredService",
     "EdgeSpec",
     "EndpointSpec",
     "FormerUnlockKey",
@@ -193,6 +195,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.backup_policy": "BackupMode BackupPolicy",
     "swarmpy.model.backup_target": "TargetCredentials",
     "swarmpy.model.config": "ConfigSpec",
+    "swarmpy.model.deploy_run": "DesiredService",
     "swarmpy.model.issues": "ClusterIssue Remedy",
     "swarmpy.model.operation": "Operation OperationKind",
     "swarmpy.model.ping": "PingResult PingStatus",

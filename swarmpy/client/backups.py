@@ -18,6 +18,8 @@ from swarmpy.model.backup_target import (
     TargetCredentials,
     check_credentials,
 )
+from swarmpy.model.deploys import StackDeploy
+from swarmpy.model.restore_point import StackRestorePlan
 from swarmpy.model.volume_transfer import TransferPlan, VolumeTransfer
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.recovery_key import new_recovery_key, repository_access
@@ -199,6 +201,27 @@ class Backups:
         response = await self._call(self._restores.RestoreVolumes, request, TARGET_TIMEOUT_S)
         return from_proto(response.transfer, VolumeTransfer)
 
+    async def plan_stack_restore(self, stack: str, *, force: bool = False) -> StackRestorePlan:
+        """Return what `restore_stack` would do, or raise the error with which it would refuse.
+
+        Args:
+            force: also discard the versions that services got after the update.
+        """
+        request = restores_pb2.RestoreStackRequest(stack=stack, force=force)
+        response = await self._call(self._restores.RestoreStack, request, TARGET_TIMEOUT_S)
+        return from_proto(response.plan, StackRestorePlan)
+
+    async def restore_stack(self, stack: str, plan: StackRestorePlan, *, force: bool = False) -> StackDeploy:
+        """Start to return a stack to the images and the data from before its latest update with backups.
+
+        All writes since then are lost. The managers carry it out as a deploy: see `client.deploys.follow`.
+        """
+        request = restores_pb2.RestoreStackRequest(
+            request_id=self._call.request_id(), stack=stack, force=force, deploy_number=plan.point.deploy_number
+        )
+        response = await self._call(self._restores.RestoreStack, request, TARGET_TIMEOUT_S)
+        return from_proto(response.deploy, StackDeploy)
+
     async def lost_data(self) -> Sequence[LostData]:
         """Return the volumes and directories that replicas have on nodes that are down or removed."""
         response = await self._call(self._restores.FindLostData, restores_pb2.FindLostDataRequest(), TARGET_TIMEOUT_S)
@@ -218,9 +241,14 @@ class NodeBackups:
         self._call = call
 
     async def save(
-        self, repositories: Sequence[RepositoryAccess], policy: BackupPolicy, task_id: str, hostname: str = ""
+        self,
+        repositories: Sequence[RepositoryAccess],
+        policy: BackupPolicy,
+        task_id: str,
+        hostname: str = "",
+        pinned: Sequence[str] = (),
     ) -> list[SavedBackup]:
-        request = pb.SaveVolumesRequest(task_id=task_id, hostname=hostname, now=self._call.clock.now())
+        request = pb.SaveVolumesRequest(task_id=task_id, hostname=hostname, pinned=pinned, now=self._call.clock.now())
         fill(request.policy, policy)
         for repository in repositories:
             fill(request.repositories.add(), repository)

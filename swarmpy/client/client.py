@@ -24,6 +24,7 @@ from swarmpy.reasons import Reason
 
 # Each object type's module is imported on first use, because a command needs only one or two.
 if TYPE_CHECKING:
+    from swarmpy.client.adoptions import Adoptions
     from swarmpy.client.alerts import Alerts
     from swarmpy.client.audit import Audit
     from swarmpy.client.backups import Backups, NodeBackups
@@ -316,7 +317,7 @@ class Client:
     async def converge(
         self, service: Service, *, rollback: bool = False, show: Callable[[Progress], None] = lambda progress: None
     ) -> Progress:
-        """Wait until a service's tasks match its spec and have been stable for the update's monitor period.
+        """Wait until a service's tasks match its spec, and the managers have found its version good.
 
         The wait also ends if the update needs a call to `promote` or `resume`; `awaits` in the result says which.
 
@@ -326,8 +327,8 @@ class Client:
             show: a callback for each change in progress.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION if the update paused or was rolled back, or no more tasks will be started;
-                DEADLINE_EXCEEDED if the service made no progress for ten minutes.
+            SwarmError: FAILED_PRECONDITION if the version is bad, the update paused or was rolled back, or no more
+                tasks will be started; DEADLINE_EXCEEDED if the service made no progress for ten minutes.
         """
         from swarmpy.client.waiting import converge
 
@@ -472,6 +473,14 @@ class Client:
         from swarmpy.client.stats import Stats
 
         return Stats(self._transport.control(stats_pb2, "Stats"), self._call)
+
+    @cached_property
+    def adoptions(self) -> Adoptions:
+        """The calls of `stack deploy --adopt`, which are not a stable API."""
+        from swarmpy.api.v1 import adoptions_pb2
+        from swarmpy.client.adoptions import Adoptions
+
+        return Adoptions(self._transport.control(adoptions_pb2, "Adoptions"), self._call)
 
     @cached_property
     def host_paths(self) -> HostPaths:

@@ -9,10 +9,11 @@ from typing import Final
 
 from swarmpy.client.completion import run_progress, run_to_wait_for
 from swarmpy.client.early_exits import EarlyExits, exit_reason
-from swarmpy.client.progress import OUTDATED, Progress, SlotProgress, state_word, trouble
+from swarmpy.client.progress import INITIALIZING, OUTDATED, Progress, SlotProgress, state_word, trouble
 from swarmpy.client.release_reports import awaits_verdict, hook_output, release_lines, rollback_message
 from swarmpy.client.results import Change
 from swarmpy.client.rollout import Rollout, is_stopping
+from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
@@ -26,13 +27,16 @@ from swarmpy.model.release_progress import (
     requested_action,
 )
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
-from swarmpy.model.retries import is_retried
+from swarmpy.model.retries import describe_given_up, is_retried
+from swarmpy.model.run_once import has_finished_a_batch, restart_policy
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeState, RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.template import lasting_template, target_ports, task_template
+from swarmpy.model.verdict import VerdictState
 from swarmpy.model.wishes import desired_node_ids
+from swarmpy.reasons import Reason
 
 __all__ = ["Convergence", "Progress", "SlotProgress", "goes_by_nodes", "state_word"]
 
@@ -49,7 +53,7 @@ class Convergence:
         service: as returned by the mutation. Its update status at that time predates the mutation.
         rollback: whether the mutation is itself a rollback, which then does not count as a failure.
         now: the Unix time, to recognize a crash loop that began before this wait.
-        min_uptime_s: how long the tasks must stay up even if the managers have completed the update.
+        min_uptime_s: how long the tasks must stay up if the managers store no verdict, even after the update's end.
     """
 
     def __init__(
@@ -66,6 +70,8 @@ class Convergence:
         self._was_paused_by_hand = requested_action(service) is ReleaseAction.PAUSE
         self._run = run_to_wait_for(service)
         self._removed = False
+        self._earlier_verdict = service.current_verdict
+        self._has_waited_for_recovery = False
         self._tasks: dict[str, Task] = {}
         self._nodes: dict[str, Node] = {}
         self._templates: dict[int, ServiceVersion] = {}
@@ -143,9 +149,25 @@ class Convergence:
 
     @property
     def min_uptime_s(self) -> float:
-        """How long the tasks must stay up to show that they are not in a crash loop; usually 0."""
-        is_latest = self._service.spec_version == self._spec_version
-        return max(self._min_uptime_s, self._exits.min_uptime_s) if is_latest else 0.0
+        """How long the tasks must stay up to show that they are not in a crash loop; 0 if the managers judge that."""
+        is_needed = self._service.verdict is None and self._service.spec_version == self._spec_version
+        return max(self._min_uptime_s, self._exits.min_uptime_s) if is_needed else 0.0
+
+    @property
+    def awaits_verdict(self) -> bool:
+        """Whether the managers judge the current version, and have not found it good."""
+        verdict = self._service.current_verdict
+        return verdict is not None and verdict.state is not VerdictState.GOOD
+
+    @property
+    def awaits_recovery(self) -> bool:
+        """Whether the version was bad before this wait began, and gets time to recover before that is a failure."""
+        verdict = self._service.current_verdict
+        is_earlier = verdict is not None and verdict.may_recover and verdict == self._earlier_verdict
+        return is_earlier and not self._has_waited_for_recovery
+
+    def end_recovery_wait(self) -> None:
+        self._has_waited_for_recovery = True
 
     def record_exits(self, tasks: Iterable[Task]) -> bool:
         """Record the exits in a later list of tasks, which may include other services', and return if there are any."""
@@ -186,6 +208,9 @@ class Convergence:
         note = self._service.allocation_problem or describe_wait(self._service)
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         completed = all(slot.state is TaskState.COMPLETE for slot in shown)
+        is_judged = self._status.state in _FINISHED and not self.min_uptime_s
+        if verdict := self._service.current_verdict:  # one from before this wait may be long past
+            is_judged = is_judged or verdict != self._earlier_verdict
         return Progress(
             service_id=self._service.id,
             name=self._service.name,
@@ -193,8 +218,11 @@ class Convergence:
             done=done,
             slots=tuple(shown),
             converged=converged,
-            verified=converged and (completed or (self._status.state in _FINISHED and not self.min_uptime_s)),
-            failure=self._failure_message() or (self._given_up_message(shown) if at_rest else ""),
+            verified=converged and not self.awaits_verdict and (completed or is_judged),
+            failure=self._half_initialized_message()
+            or self._failure_message()
+            or (self._given_up_message(shown) if at_rest else "")
+            or self._verdict_message(),
             note=note,
             held_up=note
             or trouble(shown)
@@ -268,7 +296,7 @@ class Convergence:
             return False
         if is_retried(newest, self._service):
             return False
-        policy = self._service.spec.task.restart
+        policy = restart_policy(self._service, newest)
         if policy.condition is RestartCondition.NONE:
             return newest.state >= TaskState.STARTING
         completed = newest.state is TaskState.COMPLETE and policy.condition is RestartCondition.ON_FAILURE
@@ -281,12 +309,15 @@ class Convergence:
             serving = [task for task in serving if task.spec_version == self._service.spec_version]
         newest = max(serving or tasks, key=_recency_key)
         is_final = not serving and self._is_final(newest)
-        done = bool(serving) or (is_final and newest.state is TaskState.COMPLETE)
+        done = (bool(serving) and not newest.is_initializing) or (is_final and newest.state is TaskState.COMPLETE)
+        done = (done and not self._lacks_listener(newest)) or self._is_between_batches(tasks)
         failed = max((t for t in tasks if t.error), key=_recency_key, default=None)
-        reason = newest.error or newest.pending_reason or newest.not_ready_reason
+        reason = newest.error or newest.pending_reason or newest.not_ready_reason or newest.port_problem
         retrying = awaits_update = False
         if done:
             reason = newest.warning
+        elif newest.is_initializing and newest.is_wanted:
+            reason = INITIALIZING
         elif is_final:
             reason = reason or newest.desired_reason or newest.message
         elif not reason and newest.is_wanted and self._outage(newest):
@@ -309,6 +340,26 @@ class Convergence:
             awaits_listener=not done and newest.state is TaskState.RUNNING and bool(newest.closed_ports),
         )
 
+    def _lacks_listener(self, task: Task) -> bool:
+        """Return whether to keep waiting for a port, because the managers store no verdict that would report it."""
+        service = self._service
+        is_public = service.spec.routes or any(port.publish for port in service.spec.endpoint.ports)
+        is_suspect = service.created_at == service.updated_at or task.status_reason == Reason.LISTENS_ELSEWHERE
+        return service.verdict is None and bool(is_public) and task.serves_no_port and is_suspect
+
+    def _is_between_batches(self, tasks: list[Task]) -> bool:
+        """Return whether a worker of a good version is waiting for its restart. Several are rarely all up at once."""
+        ended = max((task for task in tasks if task.state.is_stopped), key=_recency_key, default=None)
+        is_good = self._service.verdict is not None and not self.awaits_verdict
+        return is_good and ended is not None and self._is_current(ended) and has_finished_a_batch(self._service, ended)
+
+    def _verdict_message(self) -> str:
+        """Return the message of a bad verdict. If it has ended an update, the update's status has that message."""
+        service, verdict = self._service, self._service.current_verdict
+        if verdict is None or verdict.state is not VerdictState.BAD or is_update_open(service) or self.awaits_recovery:
+            return ""
+        return f"service {service.name}: {verdict.message}"
+
     def _outage(self, task: Task) -> str:
         """Return a reason if the task's node is down. A task that is kept there still has its last state."""
         node = self._nodes.get(task.node_id)
@@ -322,6 +373,16 @@ class Convergence:
             return True
         version = self._templates.get(task.spec_version)
         return version is not None and _has_same_template(version, self._service.spec)
+
+    def _half_initialized_message(self) -> str:
+        task = next(iter(half_initialized_tasks(self._tasks.values())), None)
+        if task is None or self._removed or task.slot > self._service.desired_replicas:
+            return ""
+        cause, fix = (
+            describe_half_initialized(self._service, task),
+            half_initialized_fix(self._service, task, task.node_id),
+        )
+        return f"service {self._service.name}: {cause}; {fix}"
 
     def _failure_message(self) -> str:
         status = self._status
@@ -354,12 +415,9 @@ class Convergence:
     def _given_up_message(self, slots: Iterable[SlotProgress]) -> str:
         """Return the failure message for the first slot whose restart policy has given up, or "" if none has."""
         lost = next((slot for slot in slots if slot.given_up), None)
-        if lost is None:
-            return ""
-        policy = self._service.spec.task.restart
-        once = policy.condition is RestartCondition.NONE
-        rule = "restart condition none" if once else f"restart attempts exhausted: {policy.max_attempts}"
-        return f"service {self._service.name}: task {lost.place} will not be restarted ({rule}): {lost.reason}"
+        return (
+            f"service {self._service.name}: {describe_given_up(self._service, lost.place, lost.reason)}" if lost else ""
+        )
 
 
 def goes_by_nodes(service: Service) -> bool:
@@ -371,7 +429,8 @@ def needs_nodes(service: Service, tasks: Iterable[Task] = ()) -> bool:
     """Return whether the service's progress depends on nodes: it is global, tied to its nodes, or scaling down."""
     task = service.spec.task
     is_shrinking = len({one.slot for one in tasks if one.occupies_node}) > service.desired_replicas
-    return goes_by_nodes(service) or bool(task.placement.constraints or task.container.mounts) or is_shrinking
+    is_tied = bool(task.placement.constraints or task.container.mounts or service.image_volumes)
+    return goes_by_nodes(service) or is_tied or is_shrinking
 
 
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:

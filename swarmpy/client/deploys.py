@@ -1,27 +1,103 @@
-"""Client calls that order and list the deploys of a stack."""
+"""Client calls that run, follow and list the deploys of a stack."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import deploys_pb2 as pb
 from swarmpy.client.call import CURRENT_DEPLOY, Caller
-from swarmpy.model.deploys import DeployTicket, StackDeploy
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.deploy_report import describe_changes, describe_failure
+from swarmpy.model.deploy_run import MAX_SERVICES_PER_CALL, DeployPhase, DesiredService, StackObject
+from swarmpy.model.deploys import DeployResult, DeployTicket, StackDeploy
 from swarmpy.model.service import SourceRevision
-from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.rpc.convert import fill, from_proto, pack
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.deploys_pb2_grpc import DeploysAsyncStub  # exists only in the type stubs
 
+_BATCH_BYTES: Final = 1_000_000
+_OUTAGE_S: Final = 120.0
+"""How long to keep following a deploy while no manager responds, as while the only one restarts."""
+
 
 class Deploys:
-    """Stack deploys (`client.deploys`). A deploy takes a `ticket`, builds, calls `begin`, writes, and calls `end`."""
+    """Stack deploys (`client.deploys`). `run` has the managers carry one out.
+
+    With older managers, a deploy takes a `ticket`, builds, calls `begin`, makes its own writes, and calls `end`.
+    """
 
     def __init__(self, stub: DeploysAsyncStub, call: Caller) -> None:
         self._stub = stub
         self._call = call
+
+    async def run(
+        self,
+        stack: str,
+        services: Sequence[DesiredService],
+        *,
+        prune: bool = False,
+        unused: Sequence[StackObject] = (),
+        detach: bool = False,
+        show: Callable[[StackDeploy], None] = lambda deploy: None,
+        begun: StackDeploy | None = None,
+        skip_backup: bool = False,
+    ) -> StackDeploy:
+        """Deploy a stack, and `follow` the deploy. Once it is committed, it continues without this client.
+
+        Args:
+            services: with their full names, such as `shop_web`. They get the stack's label.
+            prune: remove the stack's other services once these have proved good.
+            unused: the networks, secrets and configs to remove after that.
+            begun: the result of `begin` with `is_staged`, for a caller that has made other writes of this deploy.
+            skip_backup: make no backups before a ready-made image changes.
+
+        Raises:
+            SwarmError: the deploy was refused, and changed no service; or as `follow`.
+        """
+        if begun is None:
+            names = [service.spec.name for service in services]
+            begun = await self.begin(stack, await self.ticket(), names, is_staged=True)
+        async with self.ending_on_error(begun):
+            for batch in _batches([_with_stack_label(service, stack) for service in services]):
+                request = pb.StageDeployRequest(request_id=self._call.request_id(), id=begun.id)
+                for service in batch:
+                    fill(request.services.add(), service)
+                await self._call(self._stub.StageDeploy, request)
+            commit = pb.CommitDeployRequest(
+                request_id=self._call.request_id(), id=begun.id, prune=prune, skip_backup=skip_backup
+            )
+            for stack_object in unused:
+                fill(commit.unused.add(), stack_object)
+            committed = from_proto((await self._call(self._stub.CommitDeploy, commit)).deploy, StackDeploy)
+        return await self.follow(committed, detach=detach, show=show)
+
+    async def follow(
+        self, deploy: StackDeploy, *, detach: bool = False, show: Callable[[StackDeploy], None] = lambda deploy: None
+    ) -> StackDeploy:
+        """Wait until a deploy has succeeded, or only waits for the user: see `awaited` in its `run`.
+
+        Args:
+            detach: return once the deploy has made the changes that it can make before any new task is ready.
+            show: called with each state of the deploy.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if it failed or was rolled back; OUT_OF_SEQUENCE if it was superseded.
+        """
+        while True:
+            show(deploy)
+            if deploy.result is not DeployResult.IN_PROGRESS:
+                return _checked(deploy)
+            if (deploy.run is not None and deploy.run.awaited) or (detach and _can_be_left(deploy)):
+                return deploy
+            request = pb.WaitDeployRequest(id=deploy.id, version=deploy.version)
+            response = await self._call(self._stub.WaitDeploy, request, max(self._call.timeout_s, _OUTAGE_S))
+            deploy = from_proto(response.deploy, StackDeploy)
 
     async def list(self, stack: str) -> Sequence[StackDeploy]:
         """Return the latest deploys of a stack with their results, newest first."""
@@ -44,8 +120,12 @@ class Deploys:
         source: SourceRevision | None = None,
         subject: str = "",
         author: str = "",
+        is_staged: bool = False,
     ) -> StackDeploy:
         """Record a deploy before its first change. For the arguments, see `StackDeploy`.
+
+        Args:
+            is_staged: leave the changes of services to the managers; see `run`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if a deploy that started later has begun.
@@ -58,6 +138,7 @@ class Deploys:
             is_partial=is_partial,
             subject=subject,
             author=author,
+            is_staged=is_staged,
         )
         fill(request.ticket, ticket)
         if source is not None:
@@ -73,7 +154,51 @@ class Deploys:
         finally:
             CURRENT_DEPLOY.reset(previous)
 
+    @asynccontextmanager
+    async def ending_on_error(self, deploy: StackDeploy) -> AsyncIterator[None]:
+        """Record that a deploy has failed if the block raises an error that a retry would not fix."""
+        try:
+            yield
+        except SwarmError as error:
+            if not error.retryable:
+                # The deploy's own error is the one to report. Without this call, it is listed as interrupted.
+                with suppress(SwarmError):
+                    await self.end(deploy, has_failed=True)
+            raise
+
     async def end(self, deploy: StackDeploy, *, has_failed: bool = False) -> None:
         """Record that a deploy has made all its changes or, if it `has_failed`, will make no more."""
         request = pb.EndDeployRequest(request_id=self._call.request_id(), id=deploy.id, has_failed=has_failed)
         await self._call(self._stub.EndDeploy, request)
+
+
+def _with_stack_label(service: DesiredService, stack: str) -> DesiredService:
+    return replace(service, spec=replace(service.spec, labels={**service.spec.labels, STACK_LABEL: stack}))
+
+
+def _batches(services: Sequence[DesiredService]) -> Iterator[Sequence[DesiredService]]:
+    """Split services into parts that fit into one transaction."""
+    start, size_bytes = 0, 0
+    for end, service in enumerate(services):
+        added_bytes = len(pack(service))
+        if end > start and (end - start == MAX_SERVICES_PER_CALL or size_bytes + added_bytes > _BATCH_BYTES):
+            yield services[start:end]
+            start, size_bytes = end, 0
+        size_bytes += added_bytes
+    if services:
+        yield services[start:]
+
+
+def _can_be_left(deploy: StackDeploy) -> bool:
+    if (run := deploy.run) is None or deploy.is_submitted:
+        return True
+    return run.phase is DeployPhase.APPLYING and bool(run.waits_for) and not run.blocks_detach
+
+
+def _checked(deploy: StackDeploy) -> StackDeploy:
+    """Return a deploy that has succeeded, and raise the error of any other."""
+    if deploy.result is DeployResult.SUCCEEDED:
+        return deploy
+    code = Code.OUT_OF_SEQUENCE if deploy.result is DeployResult.SUPERSEDED else Code.FAILED_PRECONDITION
+    lines = [describe_failure(deploy), *(describe_changes(deploy.stack, deploy.run) if deploy.run else ())]
+    raise SwarmError(code, "\n".join(lines), retryable=False)

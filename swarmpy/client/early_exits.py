@@ -1,7 +1,6 @@
-"""The tasks that end by themselves while a client waits for their service. No I/O.
+"""The tasks that end by themselves while a client waits for their service, for its messages. No I/O.
 
-A task that crashes seven seconds after each start outlasts a monitor period of five. So once a task has crashed, its
-successor must stay up for clearly longer than the crashed one did.
+Managers below feature level 10 store no verdict. With those, `min_uptime_s` keeps a crash loop from succeeding.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from swarmpy.model.place import SlotId
+from swarmpy.model.run_once import restart_policy
 from swarmpy.model.service import Service
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
@@ -65,9 +65,9 @@ def has_exited_unexpectedly(service: Service, task: Task) -> bool:
     if task.desired_reason or task.desired_state is TaskState.REMOVE:
         return False
     if task.state is TaskState.COMPLETE:
-        return not service.spec.mode.kind.is_job and service.spec.task.restart.condition is RestartCondition.ANY
+        return restart_policy(service, task).condition is RestartCondition.ANY
     return task.state in (TaskState.FAILED, TaskState.REJECTED)
 
 
 def exit_reason(task: Task) -> str:
-    return task.error or "exited with code 0, but a service's command must keep running"
+    return task.exit_reason

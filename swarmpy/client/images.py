@@ -201,10 +201,16 @@ class Images:
         return tuple((await self._call(self._stub.Tags, request, REGISTRY_TIMEOUT_S)).tags)
 
     async def registered(
-        self, reference: str, *, auth: RegistryAuth | None = None, platforms: bool = False, volumes: bool = False
+        self,
+        reference: str,
+        *,
+        auth: RegistryAuth | None = None,
+        platforms: bool = False,
+        volumes: bool = False,
+        manifests: bool = False,
     ) -> RegisteredImage:
-        """Look up a reference's manifest in its registry. `platforms` and `volumes` also fetch those of the image."""
-        request = pb.ResolveImageRequest(reference=reference, platforms=platforms, volumes=volumes)
+        """Look up a reference's manifest in its registry. The flags also fetch those parts of the image."""
+        request = pb.ResolveImageRequest(reference=reference, platforms=platforms, volumes=volumes, manifests=manifests)
         _set_auth(request, auth)
         response = await self._call(self._stub.Resolve, request, REGISTRY_TIMEOUT_S)
         return RegisteredImage(
@@ -214,6 +220,7 @@ class Images:
             size_bytes=response.size_bytes,
             platforms=tuple(response.platforms),
             volumes=tuple(response.volumes),
+            manifests=dict(response.manifests),
         )
 
     async def list(self) -> list[LocalImage]:

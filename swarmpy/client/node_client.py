@@ -16,6 +16,7 @@ from swarmpy.model.ping import PathMeasurement
 from swarmpy.rpc.status import NODE_KEY
 
 if TYPE_CHECKING:
+    from swarmpy.client.adoptions import NodeAdoptions
     from swarmpy.client.backups import NodeBackups
     from swarmpy.client.containers import Containers
     from swarmpy.client.images import Images
@@ -84,6 +85,13 @@ class NodeClient:
         from swarmpy.client.volume_data import VolumeData
 
         return VolumeData(self._stub(transfers_pb2, "VolumeData"), self._call)
+
+    @cached_property
+    def adoptions(self) -> NodeAdoptions:
+        from swarmpy.api.v1 import adoptions_pb2
+        from swarmpy.client.adoptions import NodeAdoptions
+
+        return NodeAdoptions(self._stub(adoptions_pb2, "NodeAdoptions"), self._call)
 
     @cached_property
     def backups(self) -> NodeBackups:

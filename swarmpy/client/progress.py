@@ -14,6 +14,7 @@ from swarmpy.model.states import TaskState, enum_name
 
 OUTDATED: Final = "to be replaced"
 """The reason shown for a slot whose task has an outdated template."""
+INITIALIZING: Final = "initializing its new volume"
 
 
 class SlotProgress(Model, frozen=True):

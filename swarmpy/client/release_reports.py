@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.release_progress import awaits_verdict as awaits_verdict
 from swarmpy.model.release_progress import describe_release, failed_hook, release_stage
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service
@@ -15,13 +15,6 @@ def release_lines(service: Service) -> tuple[str, ...]:
     if service.analysis is None or not service.analysis_verdict.allows_rollout:
         return (describe_release(service),)
     return (service.analysis.message, describe_release(service))
-
-
-def awaits_verdict(service: Service) -> bool:
-    """Return whether the new version gets traffic that is being judged, and there is no verdict yet."""
-    policy = service.spec.release
-    has_traffic = not policy.is_blue_green or bool(policy.canary_weight)
-    return policy.has_limits and has_traffic and service.analysis_verdict is AnalysisVerdict.PENDING
 
 
 def hook_output(service: Service) -> str:

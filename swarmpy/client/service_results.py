@@ -51,6 +51,7 @@ class SpecCheck(Model, frozen=True):
 
     `warnings` say what storing it would mean for the service's data. `conflicts` are the names, ports and routes that
     are taken, and other reasons for which the write would fail; they are reported only if nothing is refused.
+    `data_image` is the image of a new service's tag that last ran on the data it would find, if any did.
     """
 
     refusals: tuple[Problem, ...] = ()
@@ -58,3 +59,4 @@ class SpecCheck(Model, frozen=True):
     user: str = ""
     warnings: tuple[str, ...] = ()
     conflicts: tuple[Problem, ...] = ()
+    data_image: str = ""

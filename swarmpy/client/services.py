@@ -393,7 +393,7 @@ class Services:
         stored = from_proto(response.service, ServiceSpec) if response.HasField("service") else None
         refusals = tuple(Problem(one.path, one.message) for one in response.refusals)
         conflicts = tuple(Problem(one.path, one.message) for one in response.conflicts)
-        return SpecCheck(refusals, stored, response.user, tuple(response.warnings), conflicts)
+        return SpecCheck(refusals, stored, response.user, tuple(response.warnings), conflicts, response.data_image)
 
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
         """Return the scheduler's evaluation of each node for the service's next task."""

@@ -18,6 +18,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import RECOVERY_WAIT_S
 from swarmpy.units import human_duration
 
 _QUEUE_SIZE: Final = 8  # a change may hold a megabyte
@@ -75,9 +76,10 @@ async def follow(
     patience_s: float = PROGRESS_TIMEOUT_S,
     until: Callable[[Progress], bool] = lambda progress: False,
 ) -> Progress:
-    """Keep `state` current until its service has matched its spec for `monitor_s` in a row, or the update is complete.
+    """Keep `state` current until its service matches its spec, and the managers have found its version good.
 
-    After a crash, the tasks must also outlast `state.min_uptime_s`.
+    If that verdict is from before the wait, or the managers store none, the service must match its spec for
+    `monitor_s` in a row, and for `state.min_uptime_s`.
 
     After a nonzero `monitor_s`, the managers get `COMPLETION_TIMEOUT_S` to end the update. Otherwise the caller's next
     read could still find it in progress, and its next update would be recorded as interrupting this one.
@@ -90,8 +92,8 @@ async def follow(
         until: ends the wait early, at the first progress without a failure for which it returns True.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION if the update paused, was rolled back or was superseded, or the service was
-            removed or will start no more tasks; DEADLINE_EXCEEDED if it makes no progress.
+        SwarmError: FAILED_PRECONDITION if the version is bad, the update paused, was rolled back or was superseded, or
+            the service was removed or will start no more tasks; DEADLINE_EXCEEDED if it makes no progress.
     """
     service = state.service
     # The managers' deadline for an update must pass first, because it may start a rollback.
@@ -164,9 +166,11 @@ async def _wait_until_stable(
     loop = asyncio.get_running_loop()
     shown: Progress | None = None
     stable_at_s: float | None = None
+    recovery_ends_at_s = loop.time() + RECOVERY_WAIT_S
     while True:
         progress = state.progress()
-        is_restored = progress.converged and progress.failure  # the counts are those of the version rolled back to
+        # After a rollback, the counts are those of the restored version.
+        is_restored = progress.converged and progress.failure and (state.is_rolled_back or not state.awaits_verdict)
         if progress != shown and not is_restored:
             show(progress)
             shown = progress
@@ -175,17 +179,22 @@ async def _wait_until_stable(
         if progress.verified or progress.awaits or until(progress):
             return progress
         deadline.update(progress, loop.time())
-        if progress.converged:
+        is_stable = progress.converged and not state.awaits_verdict
+        if is_stable:
             stable_at_s = stable_at_s or loop.time() + max(monitor_s, state.min_uptime_s)
             ends_at_s: float | None = stable_at_s + (COMPLETION_TIMEOUT_S if monitor_s and state.is_rolling_out else 0)
         else:
-            stable_at_s, ends_at_s = None, deadline.expires_at_s
+            stable_at_s, ends_at_s = None, None if progress.converged else deadline.expires_at_s
+        if state.awaits_recovery:
+            ends_at_s = min(ends_at_s or math.inf, recovery_ends_at_s)
         try:
             async with asyncio.timeout_at(ends_at_s):
                 state.apply(_changes_or_raise(await queue.get()).changes)
         except TimeoutError:
-            if progress.converged:
+            if is_stable:
                 return progress
+            if ends_at_s == recovery_ends_at_s:
+                state.end_recovery_wait()
 
 
 async def tasks_gone(

@@ -106,7 +106,7 @@ def update_controls(service: Service) -> list[str]:
 
 
 def version_badge(entry: HistoryEntry) -> Badge:
-    if entry.number == 1 and entry.outcome is VersionOutcome.COMPLETED:  # it had no rollout that could have failed
+    if entry.number == 1 and entry.outcome is VersionOutcome.COMPLETED:  # it had no rollout to complete
         return Badge(BadgeColor.IDLE, "Created")
     return Badge(_OUTCOME_COLORS[entry.outcome], enum_name(entry.outcome).replace("-", " ").capitalize())
 

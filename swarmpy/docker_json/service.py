@@ -62,7 +62,7 @@ def service_document(service: Service, subnets: Mapping[str, str] = _NO_SUBNETS)
             "CreatedAt": format_timestamp(service.created_at),
             "UpdatedAt": format_timestamp(service.updated_at),
             "SpecVersion": service.spec_version,
-            "Spec": spec_document(service.effective_spec),
+            "Spec": spec_document(service.editable_spec),
             "Endpoint": OmitEmptyDocument(
                 {
                     "Spec": _endpoint_spec(service.spec),

@@ -86,7 +86,7 @@ def task_document(task: Task) -> Document:
                     **({} if task.exit_code is None else {"ExitCode": task.exit_code}),
                 },
                 Message=task.port_warning or task.message,
-                Err=task.error or _not_started_reason(task) or (task.volume_warning if task.is_wanted else ""),
+                Err=task.error or _not_started_reason(task) or (task.data_warning if task.is_wanted else ""),
                 NotReadyReason=task.not_ready_reason,
                 PID=task.pid,
             ),

@@ -112,6 +112,12 @@ def is_same_reference(one: str, other: str) -> bool:
         return False
 
 
+def is_from_tag(image: str, tag: str) -> bool:
+    """Return whether `image` is `tag`, with or without a digest. `web@sha256:...` is not from `web:latest`."""
+    name = image.partition("@")[0]
+    return (name == image or _split_tag(name)[1] is not None) and is_same_reference(name, tag)
+
+
 def tags_in(repository: str, names: Iterable[str]) -> list[str]:
     """Return those of the short `names` that belong to `repository`, sorted.
 

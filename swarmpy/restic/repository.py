@@ -190,8 +190,8 @@ class Repository:
                 summary = await output.read()
         return self._decode(summary, Summary).snapshot_id
 
-    async def finish_backup(self, snapshot_id: str, keep_s: float) -> SavedBackup:
-        """Check that a backup is in the repository, and delete the expired ones."""
+    async def finish_backup(self, snapshot_id: str, keep_s: float, pinned: Collection[str] = ()) -> SavedBackup:
+        """Check that a backup is in the repository, and delete the expired ones that are not `pinned`."""
         snapshots = await self._snapshots()
         points = self._points(snapshots)
         point = next((one for one in points if one.id == snapshot_id), None)
@@ -202,7 +202,7 @@ class Repository:
         saved = SavedBackup(point=point, is_first=len(points) == 1)
         if self._lock_error:
             return replace(saved, retention_error=self._lock_error)
-        ids = expired(snapshots, point, keep_s, {one.id for one in points if one.shrunk_from_bytes})
+        ids = expired(snapshots, point, keep_s, {one.id for one in points if one.shrunk_from_bytes}, pinned)
         try:
             await self._forget(ids[:_MAX_IDS_PER_COMMAND])  # the next backup continues
         except SwarmError as error:

@@ -126,7 +126,11 @@ def owner_records(snapshots: Sequence[Snapshot]) -> list[OwnerRecord]:
 
 
 def expired(
-    snapshots: Sequence[Snapshot], latest: BackupPoint, keep_s: float, shrunk: Collection[str] = ()
+    snapshots: Sequence[Snapshot],
+    latest: BackupPoint,
+    keep_s: float,
+    shrunk: Collection[str] = (),
+    pinned: Collection[str] = (),
 ) -> list[str]:
     """Return the ids of the snapshots to delete after a backup. Those that users have made themselves are kept.
 
@@ -137,6 +141,7 @@ def expired(
     Args:
         shrunk: the ids of the backups that have shrunk. Each expires together with the good one before it, without
             which it would pass for good.
+        pinned: the ids of the backups that are kept at any age.
     """
     if not keep_s:
         return []
@@ -148,6 +153,7 @@ def expired(
     backups, kept_since = tagged(snapshots, Tag.BACKUP), latest.created_at - keep_s
     recent = (group for group in groups if group[-1].time.timestamp() >= kept_since)
     kept = {one.id for group in (*recent, *groups[-MIN_KEPT:]) for one in group}
+    kept.update(pinned)
     candidates = () if latest.shrunk_from_bytes else (one for one in backups if one.id not in kept)
     old = [one.id for one in candidates if one.time.timestamp() < kept_since]
     deleted = set(old)

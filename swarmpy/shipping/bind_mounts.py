@@ -140,13 +140,15 @@ class MountDecision(NamedTuple):
     """What becomes of a bind mount. By default it stays one.
 
     `may_upload` marks a read-only mount that only some nodes have. Updates would fail on the others, so an upload is
-    better, if the files can be sent and no other mount changes them.
+    better, if the files can be sent and no other mount changes them. `node_ids` are those that have the path, if
+    others lack it.
     """
 
     upload: bool = False
     may_upload: bool = False
     warning: str = ""
     error: str = ""
+    node_ids: frozenset[str] = frozenset()
 
 
 class NodeCensus(NamedTuple):
@@ -195,7 +197,7 @@ def _choose(
     census = NodeCensus.take(bind.source, eligible, locations)
     if census.having and not (census.lacking and _is_global(bind.service.spec)):
         may_upload = bind.mount.read_only and bool(census.lacking) and not census.unknown
-        return MountDecision(may_upload=may_upload, warning=_partly_missing_warning(bind, census))
+        return _partly_missing(bind, census, locations)._replace(may_upload=may_upload)
     if census.failed:
         fix = "deploy again when it responds, or when `swarmpy node ls` shows it as down"
         return MountDecision(error=f"cannot tell whether {bind.source} is on {census.failed[0]}: {fix}")
@@ -229,7 +231,7 @@ def decide_host_path(
     if bind.source in locations.forbidden or census.failed or census.unknown or not census.lacking:
         return MountDecision()
     if census.having:
-        return MountDecision(warning=_partly_missing_warning(bind, census))
+        return _partly_missing(bind, census, locations)
     starts_now = spec.mode.schedule is None and (spec.mode.kind is not ModeKind.REPLICATED or spec.mode.replicas > 0)
     if may_appear or not starts_now or NodeCensus.take(bind.source, nodes, locations).having:
         return MountDecision(warning=f"cannot start yet: {bind.source} is not on {abbreviate(census.lacking)}")
@@ -252,13 +254,15 @@ def abbreviate(names: Sequence[str]) -> str:
     return join_words([*names[:_MAX_NAMES], f"{rest} more"] if rest > 1 else names)
 
 
-def _partly_missing_warning(bind: BindMount, census: NodeCensus) -> str:
+def _partly_missing(bind: BindMount, census: NodeCensus, locations: PathLocations) -> MountDecision:
     if not census.lacking:
-        return ""
-    return (
+        return MountDecision()
+    warning = (
         f"stays a bind mount, but {bind.source} is not on {abbreviate(census.lacking)}, where tasks will be rejected: "
         f"copy it there, or add `node.hostname=={census.having[0]}` to deploy.placement.constraints"
     )
+    having = (node_id for node_id, paths in locations.found.items() if bind.source in paths)
+    return MountDecision(warning=warning, node_ids=frozenset(having))
 
 
 def _is_global(spec: ServiceSpec) -> bool:

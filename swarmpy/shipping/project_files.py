@@ -12,17 +12,17 @@ from typing import Final, NamedTuple
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry
 from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.model.mounts import PLACEHOLDER_FILES
 from swarmpy.shipping.git_files import TrackedFiles, find_work_tree
 from swarmpy.units import human_bytes
 
-_PLACEHOLDERS: Final = (".gitkeep", ".gitignore", ".gitattributes", ".dockerignore", ".keep", ".placeholder", ".empty")
 _DATA_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3", ".rdb", ".aof", ".log")
 _DATABASE_MARKERS: Final = ("PG_VERSION", "ibdata1", "WiredTiger")
 _SQLITE_HEADER: Final = b"SQLite format 3\0"
 
 
 class MutableDataError(SwarmError):
-    """A writable mount that may be meant for data, which an upload would make read-only. The message says why."""
+    """A writable mount that may be meant for data, which an upload would not keep. The message says why."""
 
     def __init__(self, cause: str) -> None:
         super().__init__(Code.INVALID_ARGUMENT, cause)
@@ -228,7 +228,7 @@ def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
     """Raise MutableDataError if a writable directory holds nothing but data, and return a remark if it holds some."""
     files = {os.fsdecode(one.path): one.data for one in entries if not stat.S_ISDIR(one.mode)}
     names = {path: PurePath(path).name for path in files}
-    content = [path for path, name in names.items() if name not in _PLACEHOLDERS and not _is_readme(name)]
+    content = [path for path, name in names.items() if name not in PLACEHOLDER_FILES and not _is_readme(name)]
     if not content:
         tracked = f"only {printable(min(files))}" if files else "no files"
         raise MutableDataError(f"is a directory in which Git tracks {tracked}")
@@ -237,7 +237,7 @@ def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
         raise MutableDataError(f"is a directory of files that the service changes, such as {printable(data[0])}")
     if not data:
         return []
-    return [f"has {printable(data[0])}, which will be read-only: if the service changes it, move it to a volume"]
+    return [f"has {printable(data[0])}, whose changes will not last: if the service changes it, move it to a volume"]
 
 
 def _leaves_mount(entry: TreeEntry) -> bool:

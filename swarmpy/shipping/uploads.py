@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import shlex
 import stat
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree
 from swarmpy.errors import SwarmError
-from swarmpy.model.payloads import ARCHIVE_LABEL
+from swarmpy.model.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
 from swarmpy.model.secret import MAX_SECRET_BYTES, SecretSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, Mount
 from swarmpy.shipping.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
@@ -20,6 +22,8 @@ from swarmpy.stack.configs_secrets import SECRET, StackConfigOrSecret
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.order import StackService
 from swarmpy.units import human_bytes
+
+_ADOPT: Final = "If Compose has this data on a node, change nothing, and add --adopt"
 
 
 @dataclass(frozen=True)
@@ -89,8 +93,11 @@ class UploadBuilder:
         if bind.mount.read_only:
             return message
         if not source.exists():
-            return f"{message}. To send files, create them and add `:ro`"
-        return f"{message}. If the service only reads it, write {bind.edit(written, read_only=True)}"
+            return f"{message}. To send files, create them and add `:ro`. {_ADOPT}"
+        message += f". If the service only reads it, write {bind.edit(written, read_only=True)}"
+        command = shlex.join(["swarmpy", "volume", "import", "--node", "NODE", f"{self._stack}_{volume}", written])
+        fill = f" A new volume is empty: fill it first with `{command}`." if source.is_dir() else ""
+        return f"{message}.{fill} {_ADOPT}"
 
     def _suggest_volume(self, source: str) -> str:
         if source not in self._data_volumes:
@@ -121,10 +128,10 @@ def _summarize(relative: str, files: SourceFiles) -> str:
     return f"{relative} ({count} {'tracked ' if files.is_tracked else ''}file{'' if count == 1 else 's'})"
 
 
-def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool) -> list[str]:
-    """Return how an upload differs from the bind mount that Compose would make."""
+def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool, may_write: bool) -> list[str]:
+    """Return how an upload differs from the bind mount that Compose would make. See `with_uploads` for `may_write`."""
     warnings = list(files.remarks)
-    if is_new and files.is_directory and not bind.mount.read_only:
+    if is_new and files.is_directory and not bind.mount.read_only and not may_write:
         warnings.append(
             f"is sent and mounted read-only: if the service writes below {bind.target}, mount a volume there"
         )
@@ -136,8 +143,14 @@ def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool) -> lis
     return warnings
 
 
-def with_uploads(service: StackService, built: Collection[tuple[BindMount, Upload]]) -> StackService:
-    """Return a service with the archives of its uploads in place of their bind mounts."""
+def with_uploads(
+    service: StackService, built: Collection[tuple[BindMount, Upload]], *, may_write: bool
+) -> StackService:
+    """Return a service with the archives of its uploads in place of their bind mounts.
+
+    Args:
+        may_write: the swarm gives tasks writable copies. Otherwise all uploads are read-only.
+    """
     uploads = {bind.key: (bind, upload) for bind, upload in built if bind.service.short == service.short}
     if not uploads:
         return service
@@ -151,9 +164,10 @@ def with_uploads(service: StackService, built: Collection[tuple[BindMount, Uploa
             mounts.append(mount)
             continue
         bind, upload = uploads[key]
+        mode = WRITABLE_ARCHIVE if may_write and not bind.mount.read_only else READ_ONLY_ARCHIVE
         for part_number, part in enumerate(upload.parts, 1):
             source_keys[f"task.container.secrets[{len(secrets)}]"] = key
-            secrets.append(FileReference(part.name, bind.target, archive_part=part_number))
+            secrets.append(FileReference(part.name, bind.target, mode=mode, archive_part=part_number))
     container = msgspec.structs.replace(container, mounts=tuple(mounts), secrets=tuple(secrets))
     spec = msgspec.structs.replace(service.spec, task=msgspec.structs.replace(service.spec.task, container=container))
     return replace(service, spec=spec, source_keys=source_keys)

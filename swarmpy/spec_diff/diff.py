@@ -14,7 +14,7 @@ from swarmpy import units
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.masking import HIDDEN
-from swarmpy.model.payloads import archives, split_payload_id
+from swarmpy.model.payloads import WRITABLE_ARCHIVE, archives, split_payload_id
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.secret_variables import variable_name
@@ -155,7 +155,8 @@ def _format_upload(target: str, parts: Sequence[FileReference]) -> str:
     """Describe uploaded files. The sum of the parts' versions changes with every edit."""
     numbers = [int(split_payload_id(one.payload)[1] or 1) for one in parts]
     size = f" in {len(parts)} parts" if len(parts) > 1 else ""
-    return f"files at {target} (version {sum(numbers) - len(parts) + 1}{size})"
+    access = "writable " if parts[0].mode == WRITABLE_ARCHIVE else ""
+    return f"{access}files at {target} (version {sum(numbers) - len(parts) + 1}{size})"
 
 
 def _format_scalar(value: object, field: str) -> str:

@@ -10,6 +10,8 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
+from swarmpy.model import features
+from swarmpy.model.run_once import looks_like_default
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime
 from swarmpy.stack.diagnostics import StackDiagnostics
@@ -18,13 +20,16 @@ from swarmpy.stack.order import StackService
 from swarmpy.stack.service.container import child_mapping
 
 
-def with_restart_default(service: StackService, deployed: ServiceSpec | None) -> ServiceSpec:
+def with_restart_default(service: StackService, deployed: ServiceSpec | None, feature_level: int) -> ServiceSpec:
     """Return the spec with the restart condition `on-failure` if the service may be meant to run once.
 
     Compose does not restart a service without `restart`, and Docker Swarm would repeat a migration forever. A failed
-    task is still restarted, because it may only have started before its database.
+    task is still restarted, because it may only have started before its database. So is one that turns out to be a
+    server: see `swarmpy.model.run_once`.
     """
     spec, condition = service.spec, RestartCondition.ON_FAILURE
+    if spec.omitted is not None and looks_like_default(spec) and feature_level >= features.OBSERVED_STARTS:
+        return msgspec.structs.replace(spec, omitted=msgspec.structs.replace(spec.omitted, has_restart_policy=True))
     if not _may_run_once(service) or (deployed is not None and deployed.task.restart.condition is not condition):
         return spec
     restart = msgspec.structs.replace(spec.task.restart, condition=condition)

@@ -39,10 +39,12 @@ from swarmpy.stack.builds import ComposeBuild, StackImage, group_builds, has_bui
 from swarmpy.stack.configs_secrets import DATA_KINDS, StackConfigOrSecret, parse_data_declarations, used_data
 from swarmpy.stack.dependencies import convert_to_jobs, validate_dependencies
 from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
+from swarmpy.stack.files.dotenv import WatchedVariables
 from swarmpy.stack.files.tree import YamlNode
 from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.networks import StackNetwork, parse_attachments, parse_networks, span_bridge_networks, used_networks
 from swarmpy.stack.order import StackService
+from swarmpy.stack.pull_policy import PullPolicy
 from swarmpy.stack.references import reject_volumes_from, with_link_aliases
 from swarmpy.stack.schema import check_schema, is_bare_service
 from swarmpy.stack.service.container import (
@@ -100,6 +102,7 @@ def convert(
     compose_volumes: Mapping[str, YamlNode] | None = None,
     shell: Mapping[str, str] | None = None,
     build: bool = False,
+    variable_warnings: Mapping[str, StackDiagnostic] | None = None,
 ) -> ConvertedStack:
     """Convert a merged Compose document to the specs of the stack named `stack`.
 
@@ -111,6 +114,7 @@ def convert(
         compose_volumes: repeated volume declarations as Compose would merge them.
         shell: the caller's environment, if `environ` also holds the variables of `.env`.
         build: the images will be built, so errors in `build` sections count.
+        variable_warnings: by variable, the warning to report if its value is used.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
@@ -119,6 +123,7 @@ def convert(
     found = chain(found, check_schema(document), unquoted_number_warnings(document))
     diagnostics = StackDiagnostics(found, is_for_swarm=_is_for_swarm(document))
     diagnostics.raise_if_structural()
+    environ = WatchedVariables(environ, variable_warnings or {}, diagnostics)
     services = child_mapping(document.mapping, "services")
     _check_not_empty(document, diagnostics)
     builds = _parse_builds(document, directory, environ, diagnostics, build=build)
@@ -136,12 +141,7 @@ def convert(
     converted = [_convert_service(name, node, context, diagnostics) for name, node in services.items()]
     converted = validate_dependencies(with_link_aliases(converted, services, diagnostics), services, diagnostics)
     specs = {one.short: one.spec for one in converted}
-    check_port_conflicts(specs, services, diagnostics)
-    check_route_conflicts(specs, services, diagnostics)
-    reject_volumes_from(services, diagnostics)
-    if strict:
-        diagnostics.make_strict()
-    diagnostics.raise_if_any()
+    _check_whole_stack(specs, services, diagnostics, strict=strict)
     spanning = span_bridge_networks(networks.values(), specs.values())
     attached_networks = used_networks(spanning, (s.spec.task.networks for s in converted))
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
@@ -168,6 +168,18 @@ def _check_not_empty(document: YamlNode, diagnostics: StackDiagnostics) -> None:
         if not diagnostics.has_error_at("services"):
             diagnostics.error(document, "", _no_services_message(document))
         diagnostics.raise_if_any()
+
+
+def _check_whole_stack(
+    specs: dict[str, ServiceSpec], services: dict[str, YamlNode], diagnostics: StackDiagnostics, *, strict: bool
+) -> None:
+    """Check the services against each other, and raise all errors that have been found."""
+    check_port_conflicts(specs, services, diagnostics)
+    check_route_conflicts(specs, services, diagnostics)
+    reject_volumes_from(services, diagnostics)
+    if strict:
+        diagnostics.make_strict()
+    diagnostics.raise_if_any()
 
 
 def _parse_builds(
@@ -287,6 +299,7 @@ def _convert_service(
         docker_env=context.docker_env[path],
         node=node,
         source_keys=source_keys,
+        pull_policy=diagnostics.read(keys, "pull_policy", path, values.pull_policy, idle=True) or PullPolicy.DEFAULT,
     )
 
 

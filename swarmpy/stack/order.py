@@ -7,12 +7,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 from heapq import heappop, heappush
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from swarmpy.errors import invalid
 from swarmpy.model.service import SourceRevision
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.stack.files.tree import YamlNode
+from swarmpy.stack.pull_policy import PullPolicy
+
+if TYPE_CHECKING:  # the managers order services too, and have no use for a YAML parser
+    from swarmpy.stack.files.tree import YamlNode
 
 T = TypeVar("T")
 
@@ -36,6 +39,7 @@ class StackService:
     node: YamlNode | None = field(default=None, compare=False, repr=False)
     source_keys: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
     source: SourceRevision | None = None
+    pull_policy: PullPolicy = PullPolicy.DEFAULT
 
 
 def find_cycle(after: Mapping[T, Iterable[T]]) -> tuple[T, ...]:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import enum
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from hashlib import sha256
+from typing import Final
 
 import msgspec
 
@@ -13,16 +15,23 @@ from swarmpy.model.endpoints import published_ports_conflict
 from swarmpy.model.job import has_failed
 from swarmpy.model.release_progress import awaited_action
 from swarmpy.model.release_status import ReleaseAction
-from swarmpy.model.renames import contested_mounts, is_taken_over
+from swarmpy.model.renames import contested_mounts, has_same_image, is_taken_over
 from swarmpy.model.retries import has_given_up
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.run_once import RESTART_ADVICE, find_stopped_task
 from swarmpy.model.service import Service
 from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.states import UpdateOrder
 from swarmpy.model.task import Task
 from swarmpy.parsing.pairs import merge_env
 from swarmpy.parsing.ports import deduplicate_ports
 from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.order import StackService, find_cycle, sort_by_dependencies
+
+STOP_MARGIN_S: Final = 30.0
+"""How much longer than its grace period a removed service may take to stop."""
+RESTART_TIMEOUT_S: Final = 120.0
+"""How long an update waits for a dependency without a condition, which may itself need that update."""
 
 
 class DeployAction(enum.Enum):
@@ -39,8 +48,9 @@ class DeployAction(enum.Enum):
 @dataclass(frozen=True)
 class DeployStep:
     """One deploy step. `service` is the current state, `spec` the desired one, and `reason` explains a retry or
-    release. A step that `frees_routes` is best left to the managers, who can do it together with the next service's.
-    A removal that `frees_data` must have stopped the service's tasks before the next step.
+    release, or why a kept service is down. A step that `frees_routes` is best left to the managers, who can do it
+    together with the next service's. A removal that `frees_data` must have stopped the service's tasks before the next
+    step.
     """
 
     action: DeployAction
@@ -72,22 +82,44 @@ def plan_deploy(
     by_service: defaultdict[str, list[Task]] = defaultdict(list)
     for task in tasks:
         by_service[task.service_id].append(task)
-    steps = [
-        _plan_service(_with_deployed_values(service, by_name), by_name, by_service)
-        for service in sort_by_dependencies(_after_route_takers(desired, by_name))
-    ]
+    steps = []
+    for wanted_service in deploy_order(desired, by_name):
+        spec, deployed = _with_deployed_values(wanted_service, by_name), by_name.get(wanted_service.spec.name)
+        steps.append(plan_service(spec, deployed, by_service[deployed.id] if deployed else ()))
     for service in reversed(pruned):
         takers = [number for number, step in enumerate(steps) if step.spec and _takes_route(step.spec, service)]
-        frees_data = any(_takes_data(step, service.spec) for step in steps)
+        created = (step.spec for step in steps if step.action is DeployAction.CREATE and step.spec is not None)
+        frees_data = any(takes_data(spec, service.spec) for spec in created)
         removal = DeployStep(DeployAction.REMOVE, service.name, service, frees_data=frees_data)
         steps.insert(takers[-1] + 1 if takers and not frees_data else 0, removal)
     return list(_with_freed_ports(steps))
 
 
-def _takes_data(step: DeployStep, old: ServiceSpec) -> bool:
-    if step.action is not DeployAction.CREATE or step.spec is None:
-        return False
-    return any(is_taken_over(mount, old, step.spec, is_same_file=True) for mount in contested_mounts(old, step.spec))
+def deploy_digest(services: Sequence[StackService]) -> str:
+    """Return a digest of the specs, so that a deploy that is repeated after a failure is rolled back as one."""
+    return sha256(msgspec.msgpack.encode([service.spec for service in services], order="deterministic")).hexdigest()
+
+
+def deploy_order(desired: Sequence[StackService], existing: Mapping[str, Service]) -> list[StackService]:
+    """Return the services in the order of their changes. Raises INVALID_ARGUMENT if there is a dependency cycle."""
+    return sort_by_dependencies(_after_route_takers(desired, existing))
+
+
+def must_not_overlap(pruned: Service, spec: ServiceSpec, *, is_new: bool) -> bool:
+    """Return whether a pruned service must stop before a spec runs.
+
+    That holds if the spec takes its data, or looks like a new name for a service whose own versions never overlap.
+    """
+    is_renamed = (
+        is_new and has_same_image(pruned.spec, spec) and not (spec.mode.kind.is_job or pruned.spec.mode.kind.is_job)
+    )
+    is_exclusive = pruned.update_policy.order is UpdateOrder.STOP_FIRST and not _takes_route(spec, pruned)
+    return takes_data(spec, pruned.spec) or (is_renamed and is_exclusive)
+
+
+def takes_data(spec: ServiceSpec, old: ServiceSpec) -> bool:
+    """Return whether a spec writes to data that a pruned service must have for itself."""
+    return any(is_taken_over(mount, old, spec, is_same_file=True) for mount in contested_mounts(old, spec))
 
 
 def _takes_route(spec: ServiceSpec, holder: Service) -> bool:
@@ -121,10 +153,8 @@ def _with_deployed_values(desired: StackService, existing: Mapping[str, Service]
     return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=container))
 
 
-def _plan_service(
-    spec: ServiceSpec, existing: Mapping[str, Service], tasks: Mapping[str, Sequence[Task]]
-) -> DeployStep:
-    service = existing.get(spec.name)
+def plan_service(spec: ServiceSpec, service: Service | None, tasks: Collection[Task]) -> DeployStep:
+    """Return the step that gives a service, which may not exist yet, the desired spec."""
     if service is None:
         return DeployStep(DeployAction.CREATE, spec.name, spec=spec)
     # Keep the force_update counter, so that an earlier `update --force` does not count as a change.
@@ -132,12 +162,14 @@ def _plan_service(
     spec = msgspec.structs.replace(spec, task=task)
     if not are_equivalent(spec, service.spec):
         return DeployStep(DeployAction.UPDATE, spec.name, service, spec)
-    if reason := _retry_reason(service, tasks.get(service.id, ())):
+    if reason := _retry_reason(service, tasks):
         return DeployStep(DeployAction.RETRY, spec.name, service, service.spec, reason)
-    return DeployStep(DeployAction.KEEP, spec.name, service, spec)
+    has_exited = find_stopped_task(service, tasks) is not None
+    reason = f"has exited with code 0, and is not started again: {RESTART_ADVICE}" if has_exited else ""
+    return DeployStep(DeployAction.KEEP, spec.name, service, spec, reason)
 
 
-def _retry_reason(service: Service, tasks: Sequence[Task]) -> str:
+def _retry_reason(service: Service, tasks: Collection[Task]) -> str:
     """Return why a service will not converge without a retry, or an empty string."""
     if service.spec.mode.kind.is_job:
         failed = has_failed(service.runs) and service.spec.mode.schedule is None
@@ -164,7 +196,7 @@ def _with_freed_ports(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
         claims = RouteClaims()
         claims.add(step.name, routes)
         for name, holder in holders.items() if wanted else ():
-            if spec := _without_ports(holder.spec, wanted):
+            if spec := without_ports(holder.spec, wanted):
                 holders[name] = msgspec.structs.replace(holder, spec=spec)
                 yield DeployStep(DeployAction.FREE_PORTS, name, holder, spec, f"its port moves to {step.name}")
         for name, holder in holders.items() if routes else ():
@@ -175,7 +207,7 @@ def _with_freed_ports(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
         yield step
 
 
-def _without_ports(spec: ServiceSpec, wanted: Sequence[PortSpec]) -> ServiceSpec | None:
+def without_ports(spec: ServiceSpec, wanted: Sequence[PortSpec]) -> ServiceSpec | None:
     """Return the spec with ports that conflict with `wanted` unpublished, or None if there is no conflict.
 
     The ports stay exposed, so that the tasks are not replaced.

@@ -10,9 +10,9 @@ from dataclasses import replace
 
 from swarmpy.errors import Problem
 from swarmpy.model import renames
+from swarmpy.model.image_volumes import own_volumes
 from swarmpy.model.spec import Mount, ServiceSpec
 from swarmpy.model.states import MountType
-from swarmpy.stack.anonymous_volumes import kept_paths
 from swarmpy.stack.diagnostics import StackDiagnostic
 from swarmpy.stack.order import StackService
 from swarmpy.stack.refusals import locate
@@ -56,7 +56,7 @@ def _replaced_volumes(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
     for mount in renames.kept_volumes(old) if renames.has_same_image(old, new) and not new.mode.kind.is_job else ():
         there = next((one for one in new.task.container.mounts if renames.is_same_path(one, mount)), None)
         if there is None or not there.source:
-            if mount.target in kept_paths(old):
+            if mount in own_volumes(old).values():
                 yield mount
         elif there in renames.stack_volumes(new):
             yield mount

@@ -93,10 +93,7 @@ _IGNORED_KEYS: Final[Keys] = {
     "mac_address": _OWN_ADDRESS,
     **dict.fromkeys(("mem_swappiness", "memswap_limit", "oom_kill_disable", "storage_opt"), _NO_SUCH_LIMIT),
     "platform": IgnoredKey("each node pulls the image for its own platform"),
-    **dict.fromkeys(
-        ("pull_policy", "pull_refresh_after"),
-        IgnoredKey("`stack deploy --resolve-image` controls when registries are queried"),
-    ),
+    "pull_refresh_after": IgnoredKey("only a deploy checks whether a tag has moved"),
     "use_api_socket": IgnoredKey("nodes have no Docker Engine socket to mount"),
     "userns_mode": IgnoredKey("containers share their node's user namespace"),
 }
@@ -123,7 +120,7 @@ _FILE: Final = _field_keys("secrets.")
 _SERVICE: Final[Keys] = {
     **_field_keys(),
     **dict.fromkeys(("scale", "cpus", "mem_limit", "mem_reservation", "pids_limit", "restart")),
-    **dict.fromkeys(("container_name", "label_file", "links", "network_mode", "tmpfs", "volumes_from")),
+    **dict.fromkeys(("container_name", "label_file", "links", "network_mode", "pull_policy", "tmpfs", "volumes_from")),
     **dict.fromkeys(("attach", "develop")),  # they control Compose's own commands, and not the containers
     "build": None,  # see `check_build_schema`
     "gpus": _GPUS,

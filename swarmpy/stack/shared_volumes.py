@@ -73,7 +73,8 @@ class GroupReview:
             return ""
         return (
             f"all {join_words(replicated)} run on one node, because {join_words([spec.name for spec in specs])} share "
-            f"{_describe(self.group.volumes)}; to spread them, use a volume on a file server"
+            f"{_describe(self.group.volumes)}; they fail over only if all writers have `volume_affinity: prefer`, and "
+            "spread only with a volume on a file server"
         )
 
     def labels(self) -> dict[str, str]:

@@ -24,6 +24,7 @@ from swarmpy.stack.files.dotenv import chain_variables, check_size
 from swarmpy.stack.files.limits import YamlExpansionBudget
 from swarmpy.stack.files.tree import YamlNode, describe_type
 from swarmpy.stack.files.yaml_errors import QUOTE_HINT
+from swarmpy.stack.pull_policy import PullPolicy, parse_pull_policy
 
 T = TypeVar("T")
 E = TypeVar("E", bound=enum.IntEnum)
@@ -63,6 +64,10 @@ def boolean(node: YamlNode) -> bool:
 def image(node: YamlNode) -> str:
     """Parse an image name and normalize it, with its tag, as the Docker CLI does. An empty string stays empty."""
     return parse_reference(name).familiar() if (name := text(node)) else ""
+
+
+def pull_policy(node: YamlNode) -> PullPolicy:
+    return parse_pull_policy(text(node))
 
 
 def capabilities(node: YamlNode) -> tuple[str, ...]:

@@ -91,11 +91,11 @@ def copy_files(
         if from_ref:
             await _copy_from_container(session, containers, ref, path, to_path, owners=owners, follow=follow)
         elif local is None:
-            chunks = _stream_from_thread(lambda out: _copy_stream(sys.stdin.buffer, out))
+            chunks = stream_from_thread(lambda out: _copy_stream(sys.stdin.buffer, out))
             await remote.upload(path, chunks, owners=owners)
         else:
             directory, name = await _resolve_container_destination(containers, ref, path, local)
-            await remote.upload(directory, _stream_from_thread(lambda out: _pack(local.path, name, out)), owners=owners)
+            await remote.upload(directory, stream_from_thread(lambda out: _pack(local.path, name, out)), owners=owners)
 
     session.run(work)
 
@@ -224,7 +224,7 @@ def _copy_stream(source: IO[bytes], out: IO[bytes]) -> None:
         out.write(chunk)
 
 
-async def _stream_from_thread(write: Callable[[IO[bytes]], None]) -> AsyncIterator[bytes]:
+async def stream_from_thread(write: Callable[[IO[bytes]], None]) -> AsyncIterator[bytes]:
     """Run `write` in a thread and yield its output in chunks."""
     import asyncio
 

@@ -105,7 +105,7 @@ def format_host_ports(task: Task, service: Service | None) -> str:
 
 def task_status_reason(task: Task) -> str:
     """Return the reason why a task failed, is pending, is not ready or was stopped, after any volume warning."""
-    return "; ".join(filter(None, (task.volume_warning, _state_reason(task))))
+    return "; ".join(filter(None, (task.data_warning, _state_reason(task))))
 
 
 def _state_reason(task: Task) -> str:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.cli.rollout.ports import unserved_ports_problem
+from swarmpy.cli.rollout.status import unserved_ports_problem
 from swarmpy.cli.rollout.watcher import RolloutWatcher
 from swarmpy.client import TaskFilter
 from swarmpy.client.progress import Progress

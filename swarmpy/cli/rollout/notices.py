@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from swarmpy.cli.rollout.ports import PortBaseline
 from swarmpy.cli.rollout.status import describe_exits, format_seconds
 from swarmpy.client.early_exits import exit_reason
+from swarmpy.client.progress import INITIALIZING
 from swarmpy.client.rollout import Rollout
 from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_progress import is_rolling_out
@@ -79,8 +79,7 @@ class NoticeTracker:
         problem: the first problem that has outlasted its delay and still holds a task up.
     """
 
-    def __init__(self, baseline: PortBaseline) -> None:
-        self._baseline = baseline
+    def __init__(self) -> None:
         self._since_s: dict[_Key, float] = {}
         self._reported: set[str] = set()
         self._has_given_outlook = False
@@ -88,7 +87,7 @@ class NoticeTracker:
 
     def update(self, rollout: Rollout, now_s: float) -> list[Notice]:
         """Return the notices that have become due."""
-        problems = list(_find_problems(rollout, self._baseline))
+        problems = list(_find_problems(rollout))
         self._since_s = {one.key: self._since_s.get(one.key, now_s) for one in problems}
         due = [one for one in problems if now_s - self._since_s[one.key] >= _DELAYS_S.get(one.kind, BLOCKED_AFTER_S)]
         self.problem = next((one.text for one in due if one.kind not in _NOT_IN_STATUS), "")
@@ -120,10 +119,15 @@ class NoticeTracker:
             return "Still waiting. If this is a mistake, press Ctrl-C, fix it and try again."
         is_serving = any(not one.serves_no_port for one in rollout.ready(rollout.old_tasks))
         parts = [f"The previous version is {'still' if is_serving else 'not'} serving."]
-        is_required = not task.closed_ports or not self._baseline.served.isdisjoint(task.closed_ports)
+        is_required = not task.closed_ports or _has_lost_a_port(rollout, task)
         if is_required and service.update_policy.failure_action is not FailureAction.CONTINUE:
             left_s = max(0.0, (service.spec.release.deadline_s or DEFAULT_DEADLINE_S) - waited_s)
-            parts.append(f"Unless this changes, the update fails in about {format_seconds(left_s)}.")
+            is_broken = task.status_reason in (Reason.SMOKE_TEST_FAILED, Reason.LISTENS_ELSEWHERE)
+            is_sooner = (
+                is_broken and service.verdict and service.has_safe_defaults and not service.spec.release.deadline_s
+            )
+            when = "within a minute" if is_sooner else f"in about {format_seconds(left_s)}"
+            parts.append(f"Unless this changes, the update fails {when}.")
         return " ".join((*parts, f"To give up now, run `swarmpy service rollback {service.name}`."))
 
 
@@ -138,7 +142,16 @@ def _one_off_hint(rollout: Rollout, exited: Task) -> Iterator[str]:
         yield "  If it is only a tool for `docker compose run`, give it `profiles: [tools]` and deploy with --prune."
 
 
-def _find_problems(rollout: Rollout, baseline: PortBaseline) -> Iterator[_Problem]:
+def _has_lost_a_port(rollout: Rollout, task: Task) -> bool:
+    """Return whether a new task does not listen on a port that the last older one served."""
+    previous = rollout.ready(rollout.old_tasks) or [old for old in rollout.old_tasks if old.ready_since][-1:]
+    served = {
+        port.target_port for old in previous for port in old.host_ports if port.target_port not in old.closed_ports
+    }
+    return not served.isdisjoint(task.closed_ports)
+
+
+def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
     if rollout.progress.note:
         yield _Problem(_Kind.BLOCKED, rollout.progress.note)
     if (
@@ -150,7 +163,8 @@ def _find_problems(rollout: Rollout, baseline: PortBaseline) -> Iterator[_Proble
         last = rollout.last_exits[-1]
         yield _Problem(_Kind.EXITED, exit_reason(last), last)
     for task in rollout.new_tasks:
-        if task.is_endpoint and not baseline.served.isdisjoint(task.closed_ports):  # it has passed a check of its own
+        is_awaited = task.serves_no_port and not rollout.progress.verified
+        if is_awaited or (task.is_endpoint and task.closed_ports and _has_lost_a_port(rollout, task)):
             kind = _Kind.LISTENS_ELSEWHERE if task.status_reason == Reason.LISTENS_ELSEWHERE else _Kind.SLOW
             yield _Problem(kind, task.readiness_problem, task)
         elif task.is_wanted:
@@ -158,7 +172,9 @@ def _find_problems(rollout: Rollout, baseline: PortBaseline) -> Iterator[_Proble
 
 
 def _task_problems(task: Task, outage: str, *, is_job: bool) -> Iterator[_Problem]:
-    if blocker := outage or task.pending_reason or (task.not_ready_reason if task.state < TaskState.RUNNING else ""):
+    if task.is_initializing and not outage:
+        yield _Problem(_Kind.BLOCKED, INITIALIZING, task)
+    elif blocker := outage or task.pending_reason or (task.not_ready_reason if task.state < TaskState.RUNNING else ""):
         yield _Problem(_Kind.BLOCKED, blocker, task)
     elif task.state is TaskState.RUNNING and not task.ready and not is_job:
         if task.oom_kills:

@@ -76,6 +76,15 @@ def _describe_phase(rollout: Rollout) -> str:
     return "restarting" if not phase or any(slot.retrying for slot in slots) else phase
 
 
+def unserved_ports_problem(rollout: Rollout) -> str:
+    """Return the cause and the fix if a service has a published port or a route, and no task listens on any port."""
+    spec, tasks = rollout.service.spec, rollout.ready(rollout.new_tasks)
+    is_public = spec.routes or any(port.publish for port in spec.endpoint.ports)
+    if not is_public or not tasks or not all(task.serves_no_port for task in tasks):
+        return ""
+    return f"service {spec.name} {tasks[0].describe_unserved_ports()}"
+
+
 def describe_availability(rollout: Rollout, url: str = "") -> str:
     """Return whether a service is up after a failure, and which version serves.
 

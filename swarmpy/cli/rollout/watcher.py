@@ -10,15 +10,12 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from swarmpy.aio.cancellation import race
 from swarmpy.cli.rollout.failure import find_culprit, next_step, quote_task, recall_cause
 from swarmpy.cli.rollout.notices import NoticeTracker
-from swarmpy.cli.rollout.ports import PortBaseline, other_listeners, unserved_ports_problem
-from swarmpy.cli.rollout.status import describe_availability, describe_progress, format_seconds
+from swarmpy.cli.rollout.status import describe_availability, describe_progress, format_seconds, unserved_ports_problem
 from swarmpy.cli.rollout.urls import find_urls
 from swarmpy.client.convergence import Convergence
-from swarmpy.client.early_exits import EARLY_S
 from swarmpy.client.waiting import follow
-from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.hook import HookState
-from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.states import TaskState
 
@@ -29,9 +26,6 @@ if TYPE_CHECKING:
     from swarmpy.client.rollout import Rollout
     from swarmpy.model.service import Service
 
-WRONG_PORT_TIMEOUT_S: Final = 60.0
-"""How much longer to wait for a program that listens elsewhere. It may have opened a debug port first."""
-_LISTENER_POLL_INTERVAL_S: Final = 1.0
 _REFRESH_INTERVAL_S: Final = 0.25
 _ROLLOUT_FAILURES: Final = (Code.FAILED_PRECONDITION, Code.DEADLINE_EXCEEDED)
 
@@ -57,15 +51,12 @@ class RolloutWatcher:
     ) -> None:
         self._board, self._client = board, client
         self.name, self.is_changed = service.name, is_changed
-        # The managers complete a new service's release right after its hook, without monitoring the tasks.
+        # Managers below feature level 10 complete a new service's release right after its hook, without monitoring it.
         min_uptime_s = monitor_s if service.created_at == service.updated_at else 0.0
         self.state = Convergence(service, rollback=rollback, now=board.session.now(), min_uptime_s=min_uptime_s)
         self._monitor_s, self._show = monitor_s, show
         self._verb = _choose_verb(service, rollback=rollback)
         self._unreported_hook = service.spec_version if service.hook_state is not HookState.SUCCEEDED else 0
-        # An update that changes nothing leaves `updated_at` as it was.
-        self._is_fresh = is_changed and board.session.now() - service.updated_at < EARLY_S
-        self._baseline = PortBaseline()
         self._notices: NoticeTracker | None = None
         self._has_ended = self.has_failed = False
 
@@ -88,7 +79,6 @@ class RolloutWatcher:
                 until=until or (lambda progress: False),
             )
             if until is None:
-                await self._wait_for_a_listener()
                 self._finish(self.state.rollout())
         except SwarmError as error:
             self.has_failed = True
@@ -100,24 +90,8 @@ class RolloutWatcher:
             raise SwarmError(error.code, message, retryable=False, reason=error.reason) from error
         return progress
 
-    async def _wait_for_a_listener(self) -> None:
-        """Give a program that serves no port more time than its node did, because it may only be slow to start."""
-        rollout = self.state.rollout()
-        if self._baseline.was_unserved or not unserved_ports_problem(rollout):
-            return
-        loop, limit_s = asyncio.get_running_loop(), rollout.service.spec.release.deadline_s or DEFAULT_DEADLINE_S
-        if other_listeners(rollout):
-            limit_s = min(limit_s, WRONG_PORT_TIMEOUT_S)
-        ends_at_s = loop.time() + limit_s
-        self._board.note(f"{self.name}: nothing listens on its ports; waiting up to {format_seconds(limit_s)} more")
-        while unserved_ports_problem(self.state.rollout()) and loop.time() < ends_at_s:
-            await asyncio.sleep(_LISTENER_POLL_INTERVAL_S)
-            await follow(self._client, self.state, monitor_s=0.0, show=lambda progress: None)
-
     def _on_progress(self, progress: Progress) -> None:
-        if self._notices is None:
-            self._baseline = PortBaseline.of(self.state.rollout(), is_changed=self._is_fresh)
-            self._notices = NoticeTracker(self._baseline)
+        self._notices = self._notices or NoticeTracker()
         self._report_hook(self.state.service)
         self._show(progress)
 
@@ -131,10 +105,6 @@ class RolloutWatcher:
     def _finish(self, rollout: Rollout) -> None:
         progress = rollout.progress
         if not progress.awaits and (problem := unserved_ports_problem(rollout)):
-            # A retry of a deploy with a wrong port must not succeed. A worker with an unused port listens nowhere.
-            is_mistake = rollout.service.has_safe_defaults and (other_listeners(rollout) or rollout.service.spec.routes)
-            if is_mistake or not self._baseline.was_unserved:
-                raise precondition(problem)
             self._board.session.warn(f"Warning: {problem}")
         text = f"{progress.done}/{progress.wanted} {self._verb}"
         if progress.awaits:
@@ -162,7 +132,9 @@ class RolloutWatcher:
             with suppress(SwarmError):  # the rollout's own error is the one to report
                 urls = await find_urls(self._board.session, self._client, [rollout.service])
             lines.append(describe_availability(rollout, next(iter(urls), "")))
-        return [*lines, next_step(rollout)]
+        verdict = rollout.service.current_verdict
+        has_next_step = verdict is not None and verdict.message and rollout.progress.failure.endswith(verdict.message)
+        return lines if has_next_step else [*lines, next_step(rollout)]
 
     async def _wait_for_rollback(self) -> list[str]:
         """Wait for the automatic rollback, and return a line on its failure, if any."""

@@ -62,9 +62,10 @@ def proceed(session: Session, refs: Sequence[str]) -> int:
 @click.argument("refs", metavar="SERVICE...", nargs=-1, required=True)
 @click.pass_obj
 def acknowledge(session: Session, refs: Sequence[str]) -> int:
-    """End the issue and the alert about data that a service's tasks have left on other nodes.
+    """End the issue and the alert about a service's data that is on other nodes, outside volumes, or half initialized.
 
-    Nothing is copied or deleted, and the tasks stay where they are.
+    Nothing is copied or deleted, and the tasks stay where they are. Files that later tasks write at the same paths
+    are not reported again.
     """
 
     async def acknowledge_one(client: Client, ref: str) -> None:

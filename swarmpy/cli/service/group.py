@@ -51,7 +51,7 @@ COMMANDS: Final = {
     ),
     "acknowledge": LazyCommandEntry(
         "swarmpy.cli.service.data_overrides:acknowledge",
-        "End the issue about data that tasks have left on other nodes",
+        "End the issue about data that is left behind or half initialized",
         DATA_SECTION,
     ),
     "proceed": LazyCommandEntry(

@@ -21,6 +21,7 @@ from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.parsing.images import without_digest
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from contextlib import AbstractAsyncContextManager
 
     from swarmpy.client import Client
@@ -64,6 +65,9 @@ class ServiceImageResolver:
         self._with_auth = with_auth
         self._uploads: dict[str, str] = {}
         self._lookups: dict[tuple[str, bool], str | SwarmError] = {}
+        self._manifests: dict[str, Mapping[str, str]] = {}
+        self._volumes: dict[str, tuple[str, ...] | SwarmError] = {}
+        self._skipped: set[str] = set()
 
     async def resolve(self, spec: ServiceSpec, before: ServiceSpec | None = None) -> ServiceSpec:
         """Return the spec with its image pinned to a digest, if the policy requires it.
@@ -81,15 +85,15 @@ class ServiceImageResolver:
         if not image or "@" in image:
             return spec
         if is_swarm_image(image):
-            return _with_image(spec, await self._latest_upload(image))
+            return with_image(spec, await self._latest_upload(image))
         kept = image if before is None else _previous_if_same_name(image, before.task.container.image)
-        digest = await self._lookup_digest(image) if self._needs_lookup(image, before) else ""
-        return _with_image(spec, digest or kept or image)
+        digest = await self._lookup_digest(image) if self._needs_lookup(spec, before) else ""
+        return with_image(spec, digest or kept or image)
 
     async def look_up(self, spec: ServiceSpec, before: ServiceSpec | None) -> SwarmError | None:
         """Query the registry as `resolve` will, and return its error instead of warning of it."""
         image = spec.task.container.image
-        if not image or "@" in image or is_swarm_image(image) or not self._needs_lookup(image, before):
+        if not image or "@" in image or is_swarm_image(image) or not self._needs_lookup(spec, before):
             return None
         found = await self._cached_query(image)
         return found if isinstance(found, SwarmError) else None
@@ -101,7 +105,7 @@ class ServiceImageResolver:
         perhaps through a mirror that the lookup does not know.
         """
         image = spec.task.container.image
-        if self._with_auth or not image or is_swarm_image(image) or not self._needs_lookup(image, before):
+        if self._with_auth or not image or is_swarm_image(image) or not self._needs_lookup(spec, before):
             return ""
         from swarmpy.cli.service.node_images import may_be_on_a_node
         from swarmpy.registry.reference import parse_reference
@@ -143,7 +147,38 @@ class ServiceImageResolver:
         """Return a resolver that never queries a registry, and so keeps the digests of deployed images."""
         return ServiceImageResolver(self._session, self._client, ResolveImagePolicy.NEVER, with_auth=False)
 
-    def _needs_lookup(self, image: str, before: ServiceSpec | None) -> bool:
+    def skip_lookup(self, service: str) -> None:
+        """Leave the image of the service with this name as it is, even without a digest."""
+        self._skipped.add(service)
+
+    async def latest(self, tag: str) -> str | SwarmError:
+        """Return a tag with its current digest, or the error of the lookup."""
+        return await self._cached_query(tag)
+
+    async def pin(self, spec: ServiceSpec) -> ServiceSpec:
+        """Return the spec with the current digest of its tag, whatever the policy. If the lookup fails, warn."""
+        tag = spec.task.container.image
+        return with_image(spec, await self._lookup_digest(tag) or tag)
+
+    async def manifests(self, image: str) -> Mapping[str, str]:
+        """Return the platforms in a pinned image's index by digest; empty if it has none, or it cannot be read."""
+        if image not in self._manifests:
+            import asyncio
+
+            from swarmpy.cli.image.credentials import auth_for
+
+            auth = await auth_for(self._session, image, needed=self._with_auth)
+            try:
+                async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+                    self._manifests[image] = await self._query_manifests(image, auth)
+            except (SwarmError, TimeoutError):  # the image then counts as different from any other
+                self._manifests[image] = {}
+        return self._manifests[image]
+
+    def _needs_lookup(self, spec: ServiceSpec, before: ServiceSpec | None) -> bool:
+        image = spec.task.container.image
+        if spec.name in self._skipped:
+            return False
         if self._policy is ResolveImagePolicy.CHANGED:
             return before is None or _previous_if_same_name(image, before.task.container.image) is None
         return self._policy is ResolveImagePolicy.ALWAYS
@@ -156,27 +191,40 @@ class ServiceImageResolver:
         """
         if self._policy is not ResolveImagePolicy.ALWAYS or is_swarm_image(spec.task.container.image):
             return spec
-        return await self.resolve(_with_image(spec, without_digest(spec.task.container.image)), spec)
+        return await self.resolve(with_image(spec, without_digest(spec.task.container.image)), spec)
 
     async def volumes(self, image: str) -> tuple[str, ...]:
         """Return the VOLUME paths of a pinned image. If they cannot be read, warn and return none."""
-        if "@" not in image or self._policy is ResolveImagePolicy.NEVER:
-            return ()
-        import asyncio
-
-        from swarmpy.cli.image.credentials import auth_for
-
-        auth = await auth_for(self._session, image, needed=self._with_auth)
-        try:
-            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                return await self._query_volumes(image, auth)
-        except (SwarmError, TimeoutError) as error:
-            reason = error.message if isinstance(error, SwarmError) else _NO_RESPONSE
+        found = await self._cached_volumes(image)
+        if isinstance(found, SwarmError):
             self._session.warn_once(
                 f"Warning: cannot read the volumes of {without_digest(image)}, so only data in named volumes outlives "
-                f"its tasks: {reason}"
+                f"its tasks: {found.message}"
             )
-            return ()
+        return found if isinstance(found, tuple) else ()
+
+    async def predict_volumes(self, image: str) -> tuple[str, ...] | None:
+        """Return the VOLUME paths that a node will find in an image; None if no registry says."""
+        found = await self._cached_volumes(image)
+        return found if isinstance(found, tuple) else None
+
+    async def _cached_volumes(self, image: str) -> tuple[str, ...] | SwarmError | None:
+        if "@" not in image or is_swarm_image(image) or self._policy is ResolveImagePolicy.NEVER:
+            return None
+        if image not in self._volumes:
+            import asyncio
+
+            from swarmpy.cli.image.credentials import auth_for
+
+            auth = await auth_for(self._session, image, needed=self._with_auth)
+            try:
+                async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+                    self._volumes[image] = await self._query_volumes(image, auth)
+            except SwarmError as error:
+                self._volumes[image] = error
+            except TimeoutError:
+                self._volumes[image] = SwarmError(Code.DEADLINE_EXCEEDED, _NO_RESPONSE)
+        return self._volumes[image]
 
     async def credentials(self, spec: ServiceSpec) -> RegistryAuth | None:
         """Return the registry credentials to send with the service, or None."""
@@ -254,6 +302,16 @@ class ServiceImageResolver:
         async with self._local_registry(name, auth) as registry:
             return await fetch_volumes(registry, name)
 
+    async def _query_manifests(self, image: str, auth: RegistryAuth | None) -> Mapping[str, str]:
+        if self._client.has_node:
+            return (await self._client.images.registered(image, auth=auth, manifests=True)).manifests
+        from swarmpy.registry.index_manifests import fetch_manifests
+        from swarmpy.registry.reference import parse_reference
+
+        name = parse_reference(image)
+        async with self._local_registry(name, auth) as registry:
+            return await fetch_manifests(registry, name)
+
     def _local_registry(
         self, name: Reference, auth: RegistryAuth | None
     ) -> AbstractAsyncContextManager[RegistryClient]:
@@ -276,6 +334,6 @@ def _previous_if_same_name(image: str, before: str) -> str | None:
     return before if same else None
 
 
-def _with_image(spec: ServiceSpec, image: str) -> ServiceSpec:
+def with_image(spec: ServiceSpec, image: str) -> ServiceSpec:
     container = msgspec.structs.replace(spec.task.container, image=image)
     return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=container))

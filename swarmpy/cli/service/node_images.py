@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.errors import Code, SwarmError
@@ -18,9 +19,9 @@ MAX_ASKED_NODES: Final = 50
 
 async def may_be_on_a_node(client: Client, image: str, *, if_forbidden: bool) -> bool:
     """Return False if every node says that it lacks an image, and `if_forbidden` for a user who may not ask them."""
-    if not client.has_node and not is_granted((await client.users.whoami()).grants, Role.ADMIN, ""):
+    if not await _may_query_nodes(client):
         return if_forbidden
-    nodes = [one for one in await client.nodes.list() if Capability.CONTAINER in one.description.capabilities]
+    nodes = await _container_nodes(client)
 
     async def may_have(node_id: str) -> bool:
         try:
@@ -34,4 +35,31 @@ async def may_be_on_a_node(client: Client, image: str, *, if_forbidden: bool) ->
 
     if not 0 < len(nodes) <= MAX_ASKED_NODES:
         return True
-    return any(await asyncio.gather(*(may_have(node.id) for node in nodes)))
+    return any(await asyncio.gather(*(may_have(node_id) for node_id in nodes)))
+
+
+async def digests_on_nodes(client: Client, tag: str, node_ids: Collection[str] | None) -> set[str]:
+    """Return the digests that a tag has on these nodes, or on all; empty unless every node can be queried."""
+    if not await _may_query_nodes(client):
+        return set()
+    nodes = node_ids or await _container_nodes(client)
+
+    async def digest_on(node_id: str) -> str | None:
+        try:
+            async with asyncio.timeout(NODE_TIMEOUT_S):
+                return (await client.on_node(node_id).images.get(tag)).image.digest
+        except SwarmError as error:
+            return "" if error.code is Code.NOT_FOUND else None
+        except TimeoutError:
+            return None
+
+    found = await asyncio.gather(*map(digest_on, nodes)) if len(nodes) <= MAX_ASKED_NODES else []
+    return set() if None in found else set(filter(None, found))
+
+
+async def _may_query_nodes(client: Client) -> bool:
+    return client.has_node or is_granted((await client.users.whoami()).grants, Role.ADMIN, "")
+
+
+async def _container_nodes(client: Client) -> list[str]:
+    return [one.id for one in await client.nodes.list() if Capability.CONTAINER in one.description.capabilities]

@@ -63,11 +63,14 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
     yield from _backup_lines(service)
     yield from _job_lines(service, now)
     yield from _update_status_lines(service, now)
+    if (verdict := service.current_verdict) is not None and verdict.message:
+        yield _line("Verdict", f"{enum_name(verdict.state)}: {verdict.message}")
     if waiting := describe_wait(service):
         yield _line("Members", waiting)
     yield from _placement_lines(service)
     if not spec.mode.kind.is_job:
-        yield from _rollout_lines("UpdateConfig", service.update_policy)
+        exception = ", or pause if the image is new" if service.pauses_for_new_image else ""
+        yield from _rollout_lines("UpdateConfig", service.effective_spec.update, exception)
         yield from _rollout_lines("RollbackConfig", service.rollback_policy)
         yield from _release_lines(spec.release)
     yield from _container_lines(
@@ -208,12 +211,12 @@ def _placement_lines(service: Service) -> Iterator[str]:
         yield _line("Volume affinity", enum_name(placement.volume_affinity), 1)
 
 
-def _rollout_lines(name: str, config: UpdateConfig) -> Iterator[str]:
+def _rollout_lines(name: str, config: UpdateConfig, exception: str = "") -> Iterator[str]:
     yield f"{name}:"
     yield _line("Parallelism", config.parallelism or "all", 1)
     if config.delay_s:
         yield _line("Delay", units.format_duration(config.delay_s), 1)
-    yield _line("On failure", enum_name(config.failure_action), 1)
+    yield _line("On failure", enum_name(config.failure_action) + exception, 1)
     yield _line("Monitor", units.format_duration(config.monitor_s), 1)
     yield _line("Failure ratio", f"{config.max_failure_ratio:g}", 1)
     yield _line("Order", enum_name(config.order), 1)

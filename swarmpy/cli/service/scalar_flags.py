@@ -64,7 +64,7 @@ def _rollout_flags(kind: str) -> tuple[Flag, ...]:
     actions = "pause|continue|rollback" if kind == "update" else "pause|continue"
     action, order = "pause", "the update's order with safe defaults, or else stop-first"
     if kind == "update":
-        action = "rollback with safe defaults and no writable mount, or else pause"
+        action = "rollback with safe defaults, except for a new image on data; or else pause"
         order = "start-first with safe defaults, a route or ingress port and no writable mount, or else stop-first"
     return (
         Flag(f"{kind}-delay", "DURATION", f"Delay between task {kind}s (default: 0s)"),
@@ -215,11 +215,11 @@ def _apply_placement_flags(placement: Placement, flags: FlagValues) -> Placement
 
 
 def _without_given(omitted: OmittedSettings, flags: FlagValues) -> OmittedSettings:
-    return OmittedSettings(
+    return msgspec.structs.replace(
+        omitted,
         update_order=omitted.update_order and not flags.any("update-order"),
         update_failure_action=omitted.update_failure_action and not flags.any("update-failure-action"),
         rollback_order=omitted.rollback_order and not flags.any("rollback-order"),
-        is_image_built=omitted.is_image_built,
     )
 
 

@@ -136,10 +136,12 @@ async def _warn_about_tasks(session: Session, client: Client, services: Sequence
     warnings = []
     for task in tasks:
         name = by_id[task.service_id].name
-        if task.is_wanted and task.volume_warning:
-            warnings.append(f"Warning: {name}.{task.slot}: {task.volume_warning}")
+        if task.is_wanted and task.data_warning:
+            warnings.append(f"Warning: {name}.{task.place}: {task.data_warning}")
         if task.port_warning and not task.serves_no_port:
             warnings.append(f"Warning: {name}: {task.port_warning.removeprefix('warning: ')}")
+        if task.smoke_test_warning:
+            warnings.append(f"Warning: {name}: {task.smoke_test_warning}")
         if is_stopping(task) and task.desired_state is TaskState.REMOVE and task.place_key not in in_use:
             warnings.append(
                 f"Warning: {name}.{task.place} may still be running: its node has not reported that it stopped"

@@ -73,7 +73,7 @@ async def send_parts(
         planned += (PlannedChange(DeployAction.UPDATE, "files", source) for source in sources)
     elif changed:
         size = human_bytes(sum(len(part.spec.data) for part in changed))
-        session.echo(f"Sent {size}, mounted read-only: {join_words(sources)}")
+        session.echo(f"Sent {size}: {join_words(sources)}")
     return payloads
 
 

@@ -9,9 +9,11 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.archives import with_stored_payloads
+from swarmpy.cli.stack.shared_volumes import with_labels
 from swarmpy.client import TaskFilter
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
+from swarmpy.model.shared_volumes import START_NODES_LABEL
 from swarmpy.shipping.bind_mounts import (
     BindMount,
     Deployed,
@@ -25,6 +27,7 @@ from swarmpy.shipping.project_files import MountSource, Project
 from swarmpy.shipping.uploads import UploadBuilder, upload_warnings, with_uploads
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.files.load import working_directory
+from swarmpy.stack.shared_volumes import MAX_START_NODES
 from swarmpy.stack.warning_format import format_warnings
 
 if TYPE_CHECKING:
@@ -49,7 +52,7 @@ async def resolve_bind_mounts(
         return request
     project = Project(request.images.directory, working_directory(session.environ), Path.home(), session.environ)
     planner = _MountPlanner(client, cluster, request, project, await _fetch_deployed(client, binds, existing))
-    uploaded = []
+    uploaded, start_nodes = [], dict[str, frozenset[str]]()
     notes = StackDiagnostics()  # not for --strict, since these mounts may work
     for bind, decision in await planner.decide(binds):
         if decision.upload:
@@ -58,17 +61,22 @@ async def resolve_bind_mounts(
             found.error(bind.node, bind.path, decision.error)
         elif decision.warning:
             notes.warn(bind.node, bind.path, decision.warning)
+        if decision.node_ids:
+            name = bind.service.spec.name
+            start_nodes[name] = decision.node_ids & start_nodes.get(name, decision.node_ids)
     for warning in format_warnings(notes.warnings):
         session.warn(f"Warning: {warning}")
     builder = UploadBuilder(request.name, project, request.desired.services, found)
     built = await asyncio.to_thread(builder.build, uploaded)
+    may_write = cluster.spec.has_safe_defaults and cluster.feature_level >= features.WRITABLE_FILES
     for bind, upload in built:
-        for warning in upload_warnings(bind, upload.files, is_new=not planner.is_uploaded(bind)):
+        for warning in upload_warnings(bind, upload.files, is_new=not planner.is_uploaded(bind), may_write=may_write):
             found.warn(bind.node, bind.path, warning)
     parts = {part.name: part for _, upload in built for part in upload.parts}
     data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
-    services = [with_uploads(one, built) for one in request.desired.services]
-    return replace(request, desired=replace(request.desired, services=services), data=data)
+    services = [with_uploads(one, built, may_write=may_write) for one in request.desired.services]
+    labels = {name: {START_NODES_LABEL: ",".join(sorted(ids)[:MAX_START_NODES])} for name, ids in start_nodes.items()}
+    return replace(request, desired=with_labels(replace(request.desired, services=services), labels), data=data)
 
 
 async def _fetch_deployed(

@@ -20,13 +20,13 @@ from swarmpy.cli.image.swarm_upload import (
 from swarmpy.cli.rollout.status import format_seconds
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.swarm_image import ImageBlob, image_name, repository
+from swarmpy.model.update_defaults import database_base
 from swarmpy.registry.platforms import Platform, host_platform, rank_platform
 from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage
 from swarmpy.shipping.copied_secrets import find_copies
 from swarmpy.shipping.images import ImageDocuments, PackedImage, reuse_layers
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
 from swarmpy.shipping.project_files import printable
-from swarmpy.stack.anonymous_volumes import discarded_paths
 from swarmpy.stack.builds import StackImage, in_build_order
 from swarmpy.units import human_bytes
 
@@ -69,8 +69,8 @@ class StackBuild:
         *,
         upload: bool,
         quiet: bool,
-    ) -> dict[str, tuple[str, tuple[str, ...]]]:
-        """Return the reference of each image and the platforms of the nodes that can run it, by the image's name.
+    ) -> dict[str, tuple[str, tuple[str, ...], str]]:
+        """Return each image's reference, the platforms of the nodes that can run it and its database, by its name.
 
         Args:
             chosen: the services to deploy. An image that none of them runs is only a base, and is not uploaded.
@@ -93,7 +93,6 @@ class StackBuild:
             self._built_in[image.name] = format_seconds(self._board.elapsed_s - started_s)
             self._board.event(f"Built {image.name} in {self._built_in[image.name]}")
             self._show(image.name, "", is_done=True)
-            self._warn_of_lost_data(image, built[image.name][0])
         for image in (one for one in self._images if any(short in chosen for short in one.services)):
             current = [deployed[short].task.container.image for short in image.services if short in deployed]
             try:
@@ -101,16 +100,11 @@ class StackBuild:
             except SwarmError as error:
                 message = f"cannot upload {image.name}: {error.message}\n{_NOTHING_CHANGED}"
                 raise SwarmError(error.code, message, retryable=error.retryable, reason=error.reason) from error
-            results[image.name] = reference, placement_platforms(platforms[image.name], nodes)
+            database = database_base(
+                entry for one in built[image.name] for entry in one.config.settings.get("Env") or ()
+            )
+            results[image.name] = reference, placement_platforms(platforms[image.name], nodes), database
         return results
-
-    def _warn_of_lost_data(self, image: StackImage, built: StoredImage) -> None:
-        for short in image.services:
-            for path in discarded_paths(self._specs[short], built.config.settings.get("Volumes", ())):
-                self._session.warn(
-                    f"Warning: each new task of {short} gets a new volume at {path}: to keep its data, mount a "
-                    "named volume there"
-                )
 
     def _platforms(self, nodes: Sequence[Node]) -> dict[str, list[Platform]]:
         """Return the platforms of each image, including those that other builds need it for."""

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.cli.stack.adoption.guards import check_first_use
+from swarmpy.cli.stack.adoption.kept import apply_adoption, fetch_adoption
 from swarmpy.cli.stack.bind_mounts import resolve_bind_mounts
 from swarmpy.cli.stack.discovery import check_discovery
 from swarmpy.cli.stack.preparation import check_volumes
@@ -40,7 +42,12 @@ async def check_stack(
     """
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
+    adoption = None if request.take_over else await fetch_adoption(client, cluster, name)
+    if adoption is not None:
+        request = await apply_adoption(session, request, adoption, existing, resolver)
     request = await resolve_bind_mounts(session, client, cluster, request, existing, found)
+    if not request.take_over:
+        await check_first_use(client, cluster, request, existing, adoption)
     if cluster.spec.has_safe_defaults:
         reject_essential_keys(request.desired.services, {one.name for one in existing}, found)
     review = await review_request(session, client, cluster, request, existing, resolver)

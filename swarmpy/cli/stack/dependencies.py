@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from swarmpy.errors import precondition
 from swarmpy.model.release_progress import awaits_hook
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.states import UpdateOrder, enum_name
 from swarmpy.stack.order import all_dependencies, hook_dependencies
-from swarmpy.stack.plan import DeployAction, DeployStep
+from swarmpy.stack.plan import RESTART_TIMEOUT_S, DeployAction, DeployStep
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from swarmpy.client.progress import Progress
     from swarmpy.model.service import Service
     from swarmpy.stack.order import StackService
-
-RESTART_TIMEOUT_S: Final = 120.0
-"""How long an update waits for a dependency without a condition, which may itself need that update."""
 
 
 class DependencyWaiter:

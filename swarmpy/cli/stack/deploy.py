@@ -1,118 +1,131 @@
-"""`swarmpy stack deploy`: check, build, apply, wait."""
+"""`swarmpy stack deploy`: check, build, submit, follow."""
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-import click
-
-from swarmpy.cli.rollout.group import RolloutGroup
-from swarmpy.cli.rollout.urls import route_warnings
-from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.admission import admit_stack
+from swarmpy.cli.stack.behavior import StackBehavior
 from swarmpy.cli.stack.checks import check_stack
+from swarmpy.cli.stack.client_deploy import ClientDeploy
 from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
-from swarmpy.cli.stack.data import apply_data, list_data, remove_data, unused_data, with_payloads
-from swarmpy.cli.stack.dependencies import DependencyWaiter
-from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
+from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
+from swarmpy.cli.stack.follower import DeployFollower
+from swarmpy.cli.stack.kept_images import KeptImages
+from swarmpy.cli.stack.networks import create_networks, list_stack_networks, unused_networks
 from swarmpy.cli.stack.ordering import DeployOrder
 from swarmpy.cli.stack.preparation import drop_disallowed_settings, keep_deployed_protection
-from swarmpy.cli.stack.report import describe_sites, repeat_unset_variables, summarize
-from swarmpy.cli.stack.state import fetch_stack_state, list_stack_services
-from swarmpy.cli.stack.steps import StepRunner
-from swarmpy.errors import Code, SwarmError
-from swarmpy.stack.failure_report import failure_report
+from swarmpy.cli.stack.report import DeployOutcome, conclude, repeat_unset_variables
+from swarmpy.cli.stack.state import fetch_stack_state, take_ticket
+from swarmpy.model import features
+from swarmpy.model.deploy_run import DesiredService, StackObject
 from swarmpy.stack.named_hosts import with_named_hosts
-from swarmpy.stack.plan import DeployStep, plan_deploy
+from swarmpy.stack.order import all_dependencies
+from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
 
 if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
     from swarmpy.model.cluster import Cluster
+    from swarmpy.model.deploys import StackDeploy
     from swarmpy.model.service import Service
+    from swarmpy.stack.behavior import ServiceBehavior
     from swarmpy.stack.convert import ConvertedStack
-
-_INTERRUPTED_MESSAGE: Final = (
-    "Submitted changes continue in the background: see `swarmpy stack ps {}`. Deploy again to apply the rest."
-)
+    from swarmpy.stack.order import StackService
 
 
 def deploy_stack(board: StatusBoard, request: DeployRequest) -> None:
-    """Deploy a stack and, unless detached, wait for it to converge.
+    """Deploy a stack and, unless detached, wait for the result.
 
     Raises:
-        SwarmError: a step failed, or a service cannot converge. Nothing is undone; the message says what changed.
+        SwarmError: it was refused, has failed or was rolled back. The message says what stays changed.
     """
-    sent: list[DeployStep] = []
+    board.session.run(lambda client: run_deploy(board, client, request))
 
-    async def work(client: Client) -> None:
-        cluster = (await client.cluster.get()).cluster
-        await _StackDeploy(board, client, cluster, request, sent).run()
 
-    try:
-        board.session.run(work)
-    except click.Abort:
-        if not sent:
-            raise
-        raise click.Abort(_INTERRUPTED_MESSAGE.format(request.name)) from None
+async def run_deploy(board: StatusBoard, client: Client, request: DeployRequest) -> None:
+    await _StackDeploy(board, client, (await client.cluster.get()).cluster, request).run()
 
 
 class _StackDeploy:
-    """One deploy. Only `_apply` changes the stack.
+    """One deploy. Nothing changes before `_prepare`, and no service before the deploy is submitted."""
 
-    Args:
-        sent: gets each step once the managers have accepted it.
-    """
-
-    def __init__(
-        self, board: StatusBoard, client: Client, cluster: Cluster, request: DeployRequest, sent: list[DeployStep]
-    ) -> None:
+    def __init__(self, board: StatusBoard, client: Client, cluster: Cluster, request: DeployRequest) -> None:
         self._board, self._session, self._client, self._request = board, board.session, client, request
         self._cluster = cluster
         self._resolver = request.resolver_factory(client)
-        self._order = DeployOrder(client)
-        self._sent = sent
+        self._behavior = StackBehavior(client, cluster, request, self._resolver)
+        self._is_run_by_leader = cluster.feature_level >= features.LEADER_DEPLOYS
+        self._existing: Sequence[Service] = ()
+        self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
         self._rotated: list[str] = []  # the secrets and configs that got new data
-        self._rollouts = RolloutGroup(board, client)
-        self._runner = StepRunner(board, client, cluster, self._resolver, self._rollouts, sent)
 
     async def run(self) -> None:
-        await self._order.take_ticket(self._cluster)
-        await self._check()
-        built = await self._build()
+        session, client, cluster = self._session, self._client, self._cluster
+        order = DeployOrder(client, self._request.ticket or await take_ticket(client, cluster))
+        request = self._request = await check_stack(session, client, cluster, self._request, self._resolver)
+        built = await request.images.provide(client, cluster, request.desired)
+        if request.take_over is not None:
+            await request.take_over(client)
         self._board.activity = "submitting the changes"
-        await self._order.begin(self._request)
+        begun = await order.begin(request, is_staged=self._is_run_by_leader)
+        summary, warnings = "", list[str]()
         try:
-            async with self._order.writing():
-                await self._apply(built)
-            summary, warnings = ("", []) if self._request.detach else await self._wait()
-        except SwarmError as error:
-            raise await self._with_report(error) from error
+            if begun is not None and begun.run is not None:
+                outcome = await self._run_on_leader(order, begun, built)
+            else:
+                outcome = await self._run_here(order, built)
+            if not request.detach:
+                if not request.quiet:
+                    self._show(await self._behavior.corrections())
+                summary, warnings = await conclude(self._board, client, request.name, outcome, request.images.directory)
         finally:
             self._board.close()
-            if self._sent:
-                repeat_unset_variables(self._session, self._request)
+            if self._steps:
+                repeat_unset_variables(session, request)
         if summary:
             self._board.note(summary)
         for warning in warnings:
-            self._session.warn(warning)
+            session.warn(warning)
 
-    async def _check(self) -> None:
-        self._request = await check_stack(self._session, self._client, self._cluster, self._request, self._resolver)
+    async def _run_on_leader(self, order: DeployOrder, begun: StackDeploy, built: ConvertedStack) -> DeployOutcome:
+        request, deploys = self._request, self._client.deploys
+        async with order.writing():
+            await self._prepare(built)
+            services, unused = await self._desired_services(), await self._unused_objects()
+        follower = DeployFollower(self._board, self._client, request.name, detach=request.detach, data=self._rotated)
+        return await follower.follow(
+            lambda show: deploys.run(
+                request.name,
+                services,
+                prune=request.prune,
+                unused=unused,
+                detach=request.detach,
+                show=show,
+                begun=begun,
+                skip_backup=request.no_backup,
+            )
+        )
 
-    async def _build(self) -> ConvertedStack:
-        """Return the stack with an image for each service, after building and uploading those that need it."""
-        return await self._request.images.provide(self._client, self._cluster, self._request.desired)
+    async def _run_here(self, order: DeployOrder, built: ConvertedStack) -> DeployOutcome:
+        deploy = ClientDeploy(self._board, self._client, self._cluster, self._request, self._resolver, order)
+        async with deploy.reporting_failure(self._rotated):
+            async with order.writing():
+                await self._prepare(built)
+                await deploy.submit(self._services, self._steps, self._existing)
+            return DeployOutcome() if self._request.detach else await deploy.wait()
 
-    async def _apply(self, built: ConvertedStack) -> None:
-        """Submit the networks, then the secrets and configs, then the services in the order of their dependencies."""
+    async def _prepare(self, built: ConvertedStack) -> None:
+        """Create the networks, store the secrets and configs, and complete the services' specs."""
         session, client, request, resolver = self._session, self._client, self._request, self._resolver
         existing, tasks = await fetch_stack_state(client, request.name)
-        completed = await apply_compose_defaults(self._cluster, resolver, built, existing)
+        kept = KeptImages(session, client, self._cluster, request, resolver)
+        completed = await apply_compose_defaults(
+            client, self._cluster, resolver, await kept.apply(built, existing), existing
+        )
         completed = keep_deployed_protection(session, completed, existing)
         admitted = await admit_stack(
             session, client, request.name, completed, request.data, existing, resolver, prune=request.prune
@@ -122,74 +135,44 @@ class _StackDeploy:
         own = {one.spec.name for one in (*joined, *(existing if request.whole else ()))}
         payloads = await apply_data(session, client, request.data, known, sorted(own))
         declared = {(one.kind.noun, one.name) for one in request.data if not one.archive}
-        self._rotated = [
+        self._rotated += (
             " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
-        ]
+        )
         services = [with_payloads(one, payloads) for one in joined]
-        if not request.detach and not request.whole:
+        if (self._is_run_by_leader or not request.detach) and not request.whole:
             services = with_named_hosts(services, {one.name for one in existing if one.has_safe_defaults})
-        self._steps = plan_deploy(services, existing, prune=request.prune, tasks=tasks)
-        waiter = DependencyWaiter(
-            self._board,
-            self._rollouts,
-            request.whole or services,
-            self._steps,
-            self._runner.flush_warnings,
-            detach=request.detach,
-        )
-        awaited = waiter.awaited_by({one.spec.name for one in services})
-        for service in (one for one in existing if one.name in awaited):
-            self._runner.add_dependency(service)
-        await self._runner.run(services, self._steps, waiter)
-        if request.prune:
-            await self._remove_unused()
+        self._services, self._existing = services, existing
+        self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
+        if not request.quiet:
+            self._show(await self._behavior.changes(self._steps, existing))
 
-    async def _remove_unused(self) -> None:
-        session, client, request = self._session, self._client, self._request
+    async def _desired_services(self) -> list[DesiredService]:
+        whole = self._request.whole
+        declared = {service.short: service for service in whole or self._services}
+        specs = {
+            step.name: step.spec for step in self._steps if step.spec and step.action is not DeployAction.FREE_PORTS
+        }
+        # The managers cannot follow a chain of dependencies through a service that was not chosen.
+        after = all_dependencies(whole) if whole else {service.short: service.after for service in self._services}
+        return [
+            DesiredService(
+                specs[service.spec.name],
+                tuple(declared[short].spec.name for short in after[service.short]),
+                tuple(declared[short].spec.name for short in declared[service.short].after_healthy),
+                await self._resolver.credentials(specs[service.spec.name]),
+                service.source,
+            )
+            for service in self._services
+        ]
+
+    async def _unused_objects(self) -> list[StackObject]:
+        client, request = self._client, self._request
+        if not request.prune:
+            return []
         networks = unused_networks(await list_stack_networks(client, request.name), request.desired)
-        await remove_networks(session, client, networks)
-        await remove_data(session, client, await unused_data(client, request))
+        names = [*(("network", network.name) for network in networks), *sorted(await unused_data(client, request))]
+        return [StackObject(noun, name) for noun, name in names]
 
-    async def _wait(self) -> tuple[str, list[str]]:
-        """Wait for the services. Return the summary (empty if an update waits for the user) and the URLs' warnings."""
-        results = await self._rollouts.wait()
-        if (later := await self._order.find_later()) is not None and later.has_won:
-            raise later.error
-        await print_warnings(self._session, self._client, self._runner.changed)
-        for progress in results:
-            print_next_step(self._session, progress)
-        services = self._rollouts.reachable
-        self._board.activity = "checking the routes"
-        warnings = await route_warnings(self._session, self._client, services)
-        if self._request.quiet or any(progress.awaits for progress in results):
-            return "", warnings
-        return await summarize(self._board, self._client, self._request, services, self._runner.changed), warnings
-
-    async def _with_report(self, error: SwarmError) -> SwarmError:
-        """Return the error with a report on what the deploy has changed, and how to undo it."""
-        name = self._request.name
-        later, undone = None, list[str]()
-        if not error.retryable:
-            with contextlib.suppress(SwarmError):  # the deploy's own error is the one to report
-                later = await self._order.find_later()
-                undone = await _rolled_back(self._client, name, self._runner.changed)
-        if later is not None and later.has_won:
-            return later.error
-        report = failure_report(
-            name, self._steps, self._sent, data=self._rotated, rolled_back=undone, is_latest=later is None
-        )
-        if later is not None and error.code is not Code.OUT_OF_SEQUENCE:
-            report += f"\nSince then, {later.deploy.summary}, so a rollback would undo that deploy."
-        failed = self._rollouts.failed
-        sites = await describe_sites(self._session, self._client, name, failed) if failed else []
-        return SwarmError(
-            error.code, "\n".join((error.message, *sites)) + report, retryable=error.retryable, reason=error.reason
-        )
-
-
-async def _rolled_back(client: Client, name: str, changed: Sequence[Service]) -> list[str]:
-    """Return the names of the changed services that have since been rolled back."""
-    versions = {service.id: service.spec_version for service in changed}
-    services = await list_stack_services(client, name) if changed else []
-    newer = (one for one in services if one.spec_version > versions.get(one.id, one.spec_version))
-    return [one.name for one in newer if one.origin is not None and one.origin.restored_from]
+    def _show(self, behaviors: Sequence[ServiceBehavior]) -> None:
+        for behavior in behaviors:
+            self._session.warn(str(behavior))

@@ -22,6 +22,7 @@ from swarmpy.cli.service.images import ResolveImagePolicy
 from swarmpy.cli.service.logs import stack_logs
 from swarmpy.cli.session import Session
 from swarmpy.cli.stack.history import stack_history
+from swarmpy.cli.stack.outdated import stack_outdated
 from swarmpy.errors import not_found
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import enum_name
@@ -49,17 +50,23 @@ _allow_commands_option: Final = click.option(
     "--allow-commands", is_flag=True, help="Run the secrets' commands (x-command) on this machine without asking."
 )
 _strict_option: Final = click.option("--strict", is_flag=True, help="Treat warnings as errors.")
+_start_empty_option: Final = click.option(
+    "--start-empty", is_flag=True, help="Create empty volumes even if Docker has the project's data on a node."
+)
+_share_data_option: Final = click.option(
+    "--share-data", is_flag=True, help="Let new services write to directories that other containers write to."
+)
 _resolve_image_option: Final = click.option(
     "--resolve-image",
     type=click.Choice([enum_name(choice) for choice in ResolveImagePolicy]),
-    default="always",
-    help="When to query registries for image digests (default: always).",
+    help="When to query registries for image digests (default: by pull_policy; official images with data stay).",
 )
 
 EPILOG: Final = """\b
 Examples:
   swarmpy stack deploy --build shop      deploy compose.yaml; run again after each change
   swarmpy stack deploy --build shop web  deploy only one service
+  swarmpy stack deploy --adopt shop      take over a project from Docker Compose
   swarmpy stack plan -c prod.yaml shop   preview the changes
   swarmpy stack services shop
   swarmpy stack rm shop
@@ -73,21 +80,28 @@ def stack() -> None:
 
 stack.add_command(stack_history)
 stack.add_command(stack_logs)
+stack.add_command(stack_outdated)
 
 
 @stack.command()
 @_orchestrator_option
 @_compose_file_option
 @_profile_option
+@click.option("--adopt", is_flag=True, help="Take over the Compose project on a node, with its data and images.")
+@click.option("--from-node", default="", metavar="NODE", help="With --adopt, the node, if several have the project.")
+@click.option("--from-project", default="", metavar="NAME", help="With --adopt, the project's name under Compose.")
 @_allow_commands_option
 @click.option("--build", is_flag=True, help="Build the services' images on this machine, and upload them to the swarm.")
 @builder_option
 @_no_cache_option
 @_pull_option
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge.")
+@click.option("--no-backup", is_flag=True, help="Do not run the backups before a ready-made image changes.")
 @click.option("--prune", is_flag=True, help="Remove services that are no longer in the Compose files.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
 @_resolve_image_option
+@_share_data_option
+@_start_empty_option
 @_strict_option
 @click.option(
     "--with-registry-auth",
@@ -95,10 +109,11 @@ stack.add_command(stack_logs)
     is_flag=True,
     help="Send your registry credentials from `swarmpy login` to the nodes.",
 )
+@yes_option
 @click.argument("name", metavar="STACK")
 @_chosen_argument
 @click.pass_obj
-def deploy(session: Session, /, **flags: Any) -> None:
+def deploy(session: Session, /, **flags: Any) -> int:
     """Deploy a new stack or update an existing one.
 
     If you name services, only those are built and changed.
@@ -112,8 +127,29 @@ def deploy(session: Session, /, **flags: Any) -> None:
         session, quiet=options.quiet, activity="checking the stack", live=not options.detach, prefix=f"{options.name}_"
     )
     request = read_request(board, options, upload=True)
+    if options.adopt:
+        from swarmpy.cli.stack.adoption.command import adopt_stack
+
+        return adopt_stack(board, request)
     click.get_current_context().with_resource(board)
     deploy_stack(board, request)
+    return 0
+
+
+@stack.command()
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def wait(session: Session, quiet: bool, name: str) -> None:
+    """Follow the latest deploy of a stack, and exit with 1 unless it succeeds."""
+    from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.cli.stack.wait import wait_for_deploy
+
+    async def work(client: Client) -> None:
+        with StatusBoard(session, quiet=quiet, activity="waiting for the deploy", prefix=f"{name}_") as board:
+            await wait_for_deploy(board, client, name)
+
+    session.run(work)
 
 
 @stack.command()
@@ -129,6 +165,8 @@ def deploy(session: Session, /, **flags: Any) -> None:
 @click.option("--prune", is_flag=True, help="Include what `deploy --prune` would remove.")
 @_resolve_image_option
 @click.option("--show-values", is_flag=True, help="Show environment values and commands, which may hold passwords.")
+@_share_data_option
+@_start_empty_option
 @_strict_option
 @click.argument("name", metavar="STACK")
 @_chosen_argument
@@ -149,6 +187,8 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     if as_json:
         show_json(session, found.as_document())
     else:
+        for behavior in found.behaviors:
+            session.warn(str(behavior))
         session.echo(found.as_text())
     return 0 if not found.changes else 1 if exit_code else 2
 
@@ -207,16 +247,26 @@ def _json_value(node: YamlNode) -> Any:
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge.")
 @click.option("-f", "--force", is_flag=True, help="Also discard changes that were made to services after the deploy.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@click.option(
+    "--with-data", is_flag=True, help="Also restore the backups from before the update; later writes are lost."
+)
+@yes_option
 @click.argument("name", metavar="STACK")
 @click.pass_obj
-def rollback(session: Session, detach: bool, force: bool, quiet: bool, name: str) -> None:
+def rollback(session: Session, detach: bool, force: bool, quiet: bool, with_data: bool, yes: bool, name: str) -> int:
     """Undo the latest deploy of a stack.
 
     Services that it changed get their earlier specs back. Nothing is created or removed.
-    """
-    from swarmpy.cli.stack.rollback import roll_back_stack
 
+    With --with-data, the stack returns to the images and the backups from before its latest update of a ready-made
+    image. That lists its effects and asks first, and keeps the replaced data under another name.
+    """
+    from swarmpy.cli.stack.rollback import roll_back_stack, roll_back_with_data
+
+    if with_data:
+        return roll_back_with_data(session, name, force=force, detach=detach, quiet=quiet, yes=yes)
     roll_back_stack(session, name, force=force, detach=detach, quiet=quiet)
+    return 0
 
 
 @stack.command()

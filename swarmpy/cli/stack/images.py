@@ -12,6 +12,7 @@ import msgspec
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.model import features
 from swarmpy.model.swarm_image import is_swarm_image, repository
+from swarmpy.model.update_defaults import DATABASE_LABEL
 from swarmpy.shipping.git import read_revision
 from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack.configs_secrets import SECRET
@@ -68,7 +69,7 @@ class StackImages:
                 return kept.get(service.short, service)
             if service.spec.task.container.image and not self.build:
                 return service
-            return _with_image(service, f"{repository(self.stack, unbuilt[service.short])}{_PLACEHOLDER}", (), None)
+            return _with_image(service, f"{repository(self.stack, unbuilt[service.short])}{_PLACEHOLDER}")
 
         return replace(desired, services=list(map(expected, desired.services)))
 
@@ -126,11 +127,12 @@ class StackImages:
                 candidates = (short,) if short in deployed else image.services
                 last = next((deployed[k] for k in candidates if k in deployed and _keeps(service, deployed[k])), None)
                 if last is not None:
-                    kept[short] = _with_image(service, last.task.container.image, last.task.placement.platforms, None)
+                    task, database = last.task, last.labels.get(DATABASE_LABEL, "")
+                    kept[short] = _with_image(service, task.container.image, task.placement.platforms, database)
                 elif not service.spec.task.container.image and (
                     pushed := await self._latest_upload(client, cluster, image.name)
                 ):
-                    kept[short] = _with_image(service, pushed, (), None)
+                    kept[short] = _with_image(service, pushed)
         return kept
 
     async def _latest_upload(self, client: Client, cluster: Cluster, name: str) -> str:
@@ -151,7 +153,11 @@ def _keeps(service: StackService, deployed: ServiceSpec) -> bool:
 
 
 def _with_image(
-    service: StackService, image: str, platforms: tuple[str, ...], source: SourceRevision | None
+    service: StackService,
+    image: str,
+    platforms: tuple[str, ...] = (),
+    database: str = "",
+    source: SourceRevision | None = None,
 ) -> StackService:
     task = service.spec.task
     task = msgspec.structs.replace(
@@ -159,4 +165,5 @@ def _with_image(
         container=msgspec.structs.replace(task.container, image=image),
         placement=msgspec.structs.replace(task.placement, platforms=platforms),
     )
-    return replace(service, spec=msgspec.structs.replace(service.spec, task=task), source=source)
+    labels = service.spec.labels | ({DATABASE_LABEL: database} if database else {})
+    return replace(service, spec=msgspec.structs.replace(service.spec, task=task, labels=labels), source=source)

@@ -7,14 +7,12 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model import features
 from swarmpy.model.deploys import DeployResult, DeployTicket, StackDeploy, superseded_message
 from swarmpy.shipping.git import AUTHOR, SUBJECT, read_commit_field
 
 if TYPE_CHECKING:
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
-    from swarmpy.model.cluster import Cluster
 
 
 class LaterDeploy(NamedTuple):
@@ -31,24 +29,18 @@ class LaterDeploy(NamedTuple):
 class DeployOrder:
     """Has the managers order and record one deploy. While a manager runs an older release, it does nothing."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._ticket: DeployTicket | None = None
+    def __init__(self, client: Client, ticket: DeployTicket | None) -> None:
+        self._client, self._ticket = client, ticket
         self._deploy: StackDeploy | None = None
 
-    async def take_ticket(self, cluster: Cluster) -> None:
-        """Mark the start of the command. Call this before anything slow."""
-        if cluster.feature_level >= features.STACK_DEPLOYS:
-            self._ticket = await self._client.deploys.ticket()
-
-    async def begin(self, request: DeployRequest) -> None:
+    async def begin(self, request: DeployRequest, *, is_staged: bool) -> StackDeploy | None:
         """Record the deploy before its first change.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if a deploy that started later has begun.
         """
         if self._ticket is None:
-            return
+            return None
         images, subject, author = request.images, "", ""
         if images.source is not None:
             where = (images.directory, images.source.commit, images.session.environ)
@@ -62,25 +54,22 @@ class DeployOrder:
             source=images.source,
             subject=subject,
             author=author,
+            is_staged=is_staged,
         )
+        return self._deploy
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[None]:
-        """Make the block's writes fail once a later deploy has begun, and then record that they have ended."""
+        """Make the block's writes fail once a later deploy has begun, and record when the last one has ended."""
         if self._deploy is None:
             yield
             return
         deploys = self._client.deploys
-        try:
+        async with deploys.ending_on_error(self._deploy):
             with deploys.writing(self._deploy):
                 yield
-        except SwarmError as error:
-            if not error.retryable:
-                # The deploy's own error is the one to report. Without this call, it is listed as interrupted.
-                with contextlib.suppress(SwarmError):
-                    await deploys.end(self._deploy, has_failed=True)
-            raise
-        await deploys.end(self._deploy)
+        if self._deploy.run is None:
+            await deploys.end(self._deploy)
 
     async def find_later(self) -> LaterDeploy | None:
         """Return the deploy that has superseded this one, or else the latest that has begun since."""

@@ -7,10 +7,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from swarmpy.cli.stack.admission import admit_stack
+from swarmpy.cli.stack.behavior import StackBehavior
 from swarmpy.cli.stack.changes import PlannedChange
 from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
+from swarmpy.cli.stack.kept_images import KeptImages
 from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
 from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, keep_deployed_protection
 from swarmpy.cli.stack.state import fetch_stack_state
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.model.network import Network
     from swarmpy.model.spec import ServiceSpec
+    from swarmpy.stack.behavior import ServiceBehavior
 
 
 class StackPlan(NamedTuple):
@@ -31,6 +34,7 @@ class StackPlan(NamedTuple):
 
     changes: Sequence[PlannedChange]
     steps: Sequence[DeployStep]
+    behaviors: Sequence[ServiceBehavior]
 
     def as_text(self) -> str:
         return "\n".join((*(line for change in self.changes for line in change.lines()), _summary(self.steps)))
@@ -39,6 +43,7 @@ class StackPlan(NamedTuple):
         return {
             "Changes": [change.as_document() for change in self.changes],
             "UpToDate": [step.name for step in self.steps if step.action is DeployAction.KEEP],
+            "Services": [behavior.as_document() for behavior in self.behaviors],
         }
 
 
@@ -49,6 +54,7 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
         SwarmError: the deploy would be rejected.
     """
     planned: list[PlannedChange] = []
+    behaviors: list[ServiceBehavior] = []
 
     async def work(client: Client) -> tuple[list[DeployStep], list[Network], list[tuple[str, str]]]:
         resolver = request.resolver_factory(client)
@@ -57,7 +63,10 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
         name, desired, data, prune = checked.name, checked.desired, checked.data, checked.prune
         with_images = await checked.images.provide(client, cluster, desired)
         existing, tasks = await fetch_stack_state(client, name)
-        completed = await apply_compose_defaults(cluster, resolver, with_images, existing)
+        kept = KeptImages(session, client, cluster, checked, resolver)
+        completed = await apply_compose_defaults(
+            client, cluster, resolver, await kept.apply(with_images, existing), existing
+        )
         completed = keep_deployed_protection(session, completed, existing)
         built = {short for image in desired.images for short in image.services if checked.images.build}
         admitted = await admit_stack(
@@ -75,9 +84,10 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
                 for network in unused_networks(await list_stack_networks(client, name), desired)
             ]
             removed += sorted(await unused_data(client, checked))
-        steps = plan_deploy(services, existing, prune=prune, tasks=tasks)
+        steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=prune, tasks=tasks))
         for warning in await data_warnings(client, steps):
             session.warn(f"Warning: {warning}")
+        behaviors.extend(await StackBehavior(client, cluster, checked, resolver).predict(steps, existing))
         return steps, networks, removed
 
     steps, networks, removed = session.run(work)
@@ -89,7 +99,7 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
         *(change for step in steps for change in _service_change(step, names, show_values=show_values)),
         *(PlannedChange(DeployAction.REMOVE, kind, name) for kind, name in removed),
     ]
-    return StackPlan(changes, steps)
+    return StackPlan(changes, steps, behaviors)
 
 
 def _summary(steps: Sequence[DeployStep]) -> str:
@@ -101,7 +111,9 @@ def _summary(steps: Sequence[DeployStep]) -> str:
         DeployAction.REMOVE: "to remove",
     }
     parts = [f"{count[action]} {label}" for action, label in labels.items() if count[action]]
-    return f"Services: {', '.join([*parts, f'{count[DeployAction.KEEP]} up to date'])}"
+    exited = sum(step.action is DeployAction.KEEP and bool(step.reason) for step in steps)
+    parts += [f"{exited} exited and not restarted"] if exited else []
+    return f"Services: {', '.join([*parts, f'{count[DeployAction.KEEP] - exited} up to date'])}"
 
 
 def _service_change(step: DeployStep, networks: Mapping[str, str], *, show_values: bool) -> Iterator[PlannedChange]:

@@ -59,6 +59,7 @@ def convert_project(
         strict=strict,
         compose_volumes=loaded.compose_volumes,
         shell=session.environ,
+        variable_warnings=loaded.variable_warnings,
         build=build,
     )
     for warning in found.remarks:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarmpy.cli.rollout.status import format_count, format_seconds
-from swarmpy.cli.rollout.urls import find_urls
+from swarmpy.cli.rollout.urls import find_urls, route_warnings
+from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.client import TaskFilter
 from swarmpy.errors import SwarmError
@@ -18,30 +20,49 @@ if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
+    from swarmpy.client.progress import Progress
     from swarmpy.model.service import Service
 
 _MAX_URLS: Final = 3
 
 
-async def summarize(
-    board: StatusBoard, client: Client, request: DeployRequest, services: Sequence[Service], changed: Sequence[Service]
-) -> str:
+class DeployOutcome(NamedTuple):
+    """A deploy that has not failed: the services that it changed, those whose URLs to list, and their last progress."""
+
+    changed: Sequence[Service] = ()
+    reachable: Sequence[Service] = ()
+    results: Sequence[Progress] = ()
+
+
+async def conclude(
+    board: StatusBoard, client: Client, stack: str, outcome: DeployOutcome, directory: Path
+) -> tuple[str, list[str]]:
+    """Print a deploy's warnings. Return its summary (empty if an update waits for the user) and the URLs' warnings."""
+    await print_warnings(board.session, client, outcome.changed)
+    for progress in outcome.results:
+        print_next_step(board.session, progress)
+    board.activity = "checking the routes"
+    warnings = await route_warnings(board.session, client, outcome.reachable)
+    if board.is_quiet or any(progress.awaits for progress in outcome.results):
+        return "", warnings
+    return await _summarize(board, client, stack, outcome, directory), warnings
+
+
+async def _summarize(board: StatusBoard, client: Client, stack: str, outcome: DeployOutcome, directory: Path) -> str:
     """Return the line that ends a successful deploy, such as `Deployed 3f2a1c9 "Fix it" in 9 s: https://example.com`.
 
-    Args:
-        services: those whose URLs to list.
-        changed: those that the deploy has submitted. The commit is named only if they agree on it.
+    The commit is named only if the changed services agree on it. Its subject is read from `directory`.
     """
-    what = request.name
-    sources = {one.origin.source for one in changed if one.origin is not None and one.origin.source is not None}
+    what = stack
+    sources = {one.origin.source for one in outcome.changed if one.origin is not None and one.origin.source is not None}
     if len(sources) == 1:
         (source,) = sources
-        subject = await read_commit_field(request.images.directory, source.commit, board.session.environ, SUBJECT)
+        subject = await read_commit_field(directory, source.commit, board.session.environ, SUBJECT)
         what = f'{source.short} "{subject}"' if subject else source.short
-    urls = await find_urls(board.session, client, services)
+    urls = await find_urls(board.session, client, outcome.reachable)
     shown = [*urls[:_MAX_URLS], f"and {len(urls) - _MAX_URLS} more"] if len(urls) > _MAX_URLS else urls
-    outcome = f"Deployed {what} in {format_seconds(board.elapsed_s)}"
-    return f"{outcome}: {' '.join(shown)}" if shown else outcome
+    line = f"Deployed {what} in {format_seconds(board.elapsed_s)}"
+    return f"{line}: {' '.join(shown)}" if shown else line
 
 
 async def describe_sites(session: Session, client: Client, stack: str, failed: Collection[str]) -> list[str]:

@@ -77,7 +77,7 @@ def _check_renames(
     existing: Sequence[Service],
 ) -> None:
     """Raise before the managers' dry run, which would report the same rename again, or only its ports."""
-    declared, deployed = [one.spec for one in request.whole or chosen], [one.spec for one in existing]
+    declared, deployed = [one.spec for one in request.whole or chosen], [one.effective_spec for one in existing]
     is_safe = cluster.spec.has_safe_defaults
     found = list(check_renames(chosen, declared, deployed, prune=request.prune, has_safe_defaults=is_safe))
     if errors := [one for one in found if not one.is_remark]:

@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from swarmpy.cli.confirmation import confirm, format_effects
+from swarmpy.cli.output.board import StatusBoard
 from swarmpy.cli.service.wait_many import wait_for_services
+from swarmpy.cli.volume.transfers import describe_age, print_leftovers
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.deploy_run import DeployEventKind
+from swarmpy.parsing.images import without_digest
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
+    from swarmpy.model.deploys import StackDeploy
+    from swarmpy.model.restore_point import StackRestorePlan
 
 
 def roll_back_stack(session: Session, name: str, *, force: bool, detach: bool, quiet: bool) -> None:
@@ -24,6 +32,8 @@ def roll_back_stack(session: Session, name: str, *, force: bool, detach: bool, q
             session.echo(f"Rolling back service {step.name}")
             for warning in step.warnings:
                 session.warn(f"Warning: {step.name}: {warning}")
+        if not restored:
+            raise precondition(f"no service of stack {name} was rolled back, for the reasons above")
         if not detach:
             session.out.flush()
             services = [(await client.services.get(service_id)).service for service_id in restored]
@@ -31,3 +41,70 @@ def roll_back_stack(session: Session, name: str, *, force: bool, detach: bool, q
                 await wait_for_services(session, client, services, quiet=quiet, rollback=True)
 
     session.run(work)
+
+
+def roll_back_with_data(session: Session, name: str, *, force: bool, detach: bool, quiet: bool, yes: bool) -> int:
+    """Return a stack to its state before the latest update with backups, or follow such a rollback that is running."""
+    deploys = session.run(lambda client: client.deploys.list(name))
+    deploy = next((stored for stored in deploys if stored.restore is not None and stored.is_active), None)
+    if deploy is None:
+        plan, effects = session.run(lambda client: _preview(session, client, name, force=force))
+        if not confirm(session, effects, yes=yes):
+            session.echo("Nothing was rolled back.")
+            return 1
+        deploy = session.run(lambda client: client.backups.restore_stack(name, plan, force=force))
+    else:
+        session.echo(f"Stack {name} is already being rolled back with its data.")
+    note = f"The managers continue the rollback: follow it with `swarmpy stack wait {name}`."
+    if detach:
+        session.echo(note)
+        return 0
+    with session.if_interrupted(note):
+        session.run(lambda client: _follow(session, client, deploy, quiet=quiet))
+    session.echo(
+        f"Rolled back stack {name} with its data. Revert the Compose file too, or the next deploy updates it again."
+    )
+    return 0
+
+
+async def _preview(session: Session, client: Client, name: str, *, force: bool) -> tuple[StackRestorePlan, str]:
+    plan = await client.backups.plan_stack_restore(name, force=force)
+    effects = [
+        f"volume {backup.volume} LOSES ALL WRITES since {describe_age(session, backup.point)}"
+        for backup in plan.point.backups
+    ]
+    effects += (f"{source} has no backup from then, and stays as it is" for source in plan.point.omitted)
+    effects += (f"{service} returns to {without_digest(image)}" for service, image in sorted(plan.images.items()))
+    effects.append(f"{', '.join(plan.stopped)}: stopped while the data is swapped")
+    effects.append("the present data is kept under another name, until you remove it")
+    heading = f"Rolling back stack {name} to before deploy {plan.point.deploy_number} has these effects:"
+    return plan, format_effects(heading, [*effects, *plan.warnings])
+
+
+async def _follow(session: Session, client: Client, deploy: StackDeploy, *, quiet: bool) -> None:
+    started: set[str] = set()
+
+    def show(latest: StackDeploy) -> None:
+        assert latest.run is not None
+        for event in latest.run.events:
+            if event.kind is DeployEventKind.ROLLED_BACK and event.name not in started:
+                started.add(event.name)
+                board.event(f"Starting service {event.name}")
+        if latest.run.waits_for:
+            board.set("", "rollback", latest.run.waits_for)
+        elif not latest.is_active:
+            board.remove("")
+
+    async def print_kept_volumes() -> None:
+        for transfer in await client.transfers.list():
+            if transfer.deploy_id == deploy.id:
+                print_leftovers(session, transfer)
+
+    try:
+        with StatusBoard(session, quiet=quiet, activity="rolling back") as board:
+            await client.deploys.follow(deploy, show=show)
+    except SwarmError as error:
+        if not error.retryable:
+            await print_kept_volumes()
+        raise
+    await print_kept_volumes()

@@ -1,4 +1,4 @@
-"""The deployed services of a stack."""
+"""The state of a stack in the swarm, as a command reads it."""
 
 from __future__ import annotations
 
@@ -6,12 +6,20 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.client import ServiceFilter, TaskFilter
+from swarmpy.model import features
 from swarmpy.model.spec import STACK_LABEL
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.deploys import DeployTicket
     from swarmpy.model.service import Service
     from swarmpy.model.task import Task
+
+
+async def take_ticket(client: Client, cluster: Cluster) -> DeployTicket | None:
+    """Mark the start of a deploy's command, unless a manager is too old for that. Call this before anything slow."""
+    return await client.deploys.ticket() if cluster.feature_level >= features.STACK_DEPLOYS else None
 
 
 async def list_stack_services(client: Client, name: str) -> list[Service]:

@@ -6,17 +6,14 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from hashlib import sha256
 from typing import TYPE_CHECKING, Final
-
-import msgspec
 
 from swarmpy.client.waiting import tasks_gone
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, precondition
 from swarmpy.model import features
 from swarmpy.model.deploys import first_monitor_s
 from swarmpy.spec_diff.compose_keys import with_compose_keys
-from swarmpy.stack.plan import DeployAction, DeployStep
+from swarmpy.stack.plan import STOP_MARGIN_S, DeployAction, DeployStep, deploy_digest
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
@@ -30,8 +27,6 @@ if TYPE_CHECKING:
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.order import StackService
 
-STOP_MARGIN_S: Final = 30.0
-"""How much longer than its grace period a renamed service may take to stop."""
 _CHANGING_ACTIONS: Final = (DeployAction.CREATE, DeployAction.UPDATE, DeployAction.RETRY)
 
 
@@ -77,7 +72,7 @@ class StepRunner:
         Args:
             services: all that the stack should have.
         """
-        self._deploy_id = _deploy_id(services)
+        self._deploy_id = deploy_digest(services)
         self._sources = {one.spec.name: one.source for one in services}
         releases: list[DeployStep] = []
         try:
@@ -155,8 +150,11 @@ class StepRunner:
                     written = await services.update(
                         service, spec, auth=auth, deploy_id=deploy_id, take_routes=take_routes, source=source
                     )
-            case DeployStep(DeployAction.KEEP, name, service) if service is not None:
-                self._board.event(f"Service {name} is up to date")
+            case DeployStep(DeployAction.KEEP, name, service, _, reason) if service is not None:
+                if reason:
+                    self._board.session.warn(f"Warning: service {name} {reason}")
+                else:
+                    self._board.event(f"Service {name} is up to date")
                 auth = await credentials(service.spec)
                 return (await services.update(service, service.spec, auth=auth)).service if auth else service
             case DeployStep(DeployAction.REMOVE, name, service) if service is not None:
@@ -173,11 +171,6 @@ class StepRunner:
 def _min_monitor_s(step: DeployStep) -> float:
     """Return how long a step's tasks must stay up, if that is longer than the monitor period."""
     return first_monitor_s(step.spec) if step.action is DeployAction.CREATE and step.spec is not None else 0.0
-
-
-def _deploy_id(services: Sequence[StackService]) -> str:
-    """Return a digest of the specs, so that a deploy that is repeated after a failure is rolled back as one."""
-    return sha256(msgspec.msgpack.encode([service.spec for service in services], order="deterministic")).hexdigest()
 
 
 @contextmanager

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from swarmpy.cli.confirmation import confirm
 from swarmpy.cli.session import Session
@@ -14,10 +14,6 @@ from swarmpy.model.states import NodeState
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-
-RELEASE_TIMEOUT_S: Final = 30.0
-"""How long a node may take to remove the containers of tasks that are gone."""
-_RETRY_DELAY_S: Final = 0.2
 
 
 class StackVolume(NamedTuple):
@@ -38,16 +34,31 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     for volume in (one for one in found if one.name in users):
         session.warn(f"Warning: volume {volume} will be kept: service {users[volume.name]} mounts it")
     volumes = [one for one in found if one.name not in users]
-    lines = ("These volumes will be deleted, with all their data:", *(f"  - {volume}" for volume in volumes))
-    if volumes and asks and not confirm(session, "\n".join(lines)):
+    if asks and not _confirm(session, volumes):
         session.echo("Nothing was removed.")
         return 1
     remove_stacks(session, names, detach=False, gives_up_missing_data=True)
+    is_removed = session.run(lambda client: _remove_all(session, client, volumes))
 
-    async def remove_all(client: Client) -> list[bool]:
-        return [await _remove(session, client, volume) for volume in volumes]
+    # The tasks that have just stopped may have left their unsaved files in new volumes.
+    seen = {(one.node.id, one.name) for one in found}
+    later, is_still_complete = session.run(lambda client: _find(session, client, names, warns=is_complete))
+    rescued = [one for one in later if (one.node.id, one.name) not in seen and one.name not in users]
+    if asks and not _confirm(session, rescued):
+        session.echo("Those volumes were kept.")
+        return 1
+    is_removed &= session.run(lambda client: _remove_all(session, client, rescued))
+    return int(not (is_removed and is_complete and is_still_complete))
 
-    return int(not (all(session.run(remove_all)) and is_complete))
+
+def _confirm(session: Session, volumes: Sequence[StackVolume]) -> bool:
+    lines = ("These volumes will be deleted, with all their data:", *(f"  - {volume}" for volume in volumes))
+    return not volumes or confirm(session, "\n".join(lines))
+
+
+async def _remove_all(session: Session, client: Client, volumes: Sequence[StackVolume]) -> bool:
+    removed = [await _remove(session, client, volume) for volume in volumes]
+    return all(removed)
 
 
 def users_in_other_stacks(services: Iterable[Service], stacks: Collection[str]) -> dict[str, str]:
@@ -60,7 +71,9 @@ def users_in_other_stacks(services: Iterable[Service], stacks: Collection[str]) 
     }
 
 
-async def _find(session: Session, client: Client, stacks: Sequence[str]) -> tuple[list[StackVolume], bool]:
+async def _find(
+    session: Session, client: Client, stacks: Sequence[str], *, warns: bool = True
+) -> tuple[list[StackVolume], bool]:
     """Return the stacks' volumes, and whether every node has listed its own."""
     found: list[StackVolume] = []
     is_complete = True
@@ -74,9 +87,9 @@ async def _find(session: Session, client: Client, stacks: Sequence[str]) -> tupl
                 found += (StackVolume(stack, node, volume.name) for volume in volumes)
         except SwarmError as error:
             problem = error.message
-        if problem:
+        if problem and warns:
             session.warn(f"Warning: the volumes on node {node.name} will be kept: {problem}")
-            is_complete = False
+        is_complete = is_complete and not problem
     return found, is_complete
 
 
@@ -85,6 +98,8 @@ async def _remove(session: Session, client: Client, volume: StackVolume) -> bool
     import asyncio
     import time
 
+    from swarmpy.cli.volume.remove import RELEASE_TIMEOUT_S, RETRY_DELAY_S
+
     session.echo(f"Removing volume {volume}")
     deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
     while True:
@@ -92,7 +107,7 @@ async def _remove(session: Session, client: Client, volume: StackVolume) -> bool
             await client.on_node(volume.node.id).volumes.remove_of_stack(volume.stack, volume.name)
         except SwarmError as error:
             if error.code is Code.FAILED_PRECONDITION and time.monotonic() < deadline_s:
-                await asyncio.sleep(_RETRY_DELAY_S)
+                await asyncio.sleep(RETRY_DELAY_S)
                 continue
             if error.code is not Code.NOT_FOUND:  # a plugin's volume is gone once any node has removed it
                 session.warn(f"Error: {error.message}")

@@ -117,9 +117,11 @@ def inspect(session: Session, names: Sequence[str], format_: str, node: str | No
 @click.pass_obj
 def rm(session: Session, names: Sequence[str], force: bool, node: str | None) -> int:
     """Remove volumes that no container uses."""
+    from swarmpy.cli.volume.remove import remove_volume
+
     if node is None:
         session.require_one_host("`swarmpy volume rm`", "add --node NODE")
-    return apply_to_each(session, names, lambda client, name: on_node(client, node).volumes.remove(name, force=force))
+    return apply_to_each(session, names, lambda client, name: remove_volume(client, node, name, force=force))
 
 
 @volume.command()

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import time
+from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -81,15 +85,16 @@ def export(session: Session, name: str, node: str, output: str) -> None:
 )
 @yes_option
 @click.argument("name", metavar="VOLUME")
-@click.argument("file", metavar="[FILE|-]", default=STDIN_ARGUMENT)
+@click.argument("file", metavar="[FILE|DIRECTORY|-]", default=STDIN_ARGUMENT)
 @click.pass_obj
 def import_(session: Session, name: str, file: str, detach: bool, node: str, yes: bool) -> int:
-    """Create a volume from a tar archive, which may be compressed, or replace its files.
+    """Create a volume from a directory or a tar archive, which may be compressed, or replace its files.
 
     Replicas that use the volume are stopped once the archive is unpacked, and start again on its files. The previous
     data is kept under another name.
     """
-    with open_archive(file) as archive:
+    is_directory = file != STDIN_ARGUMENT and os.path.isdir(file)  # noqa: PTH112  # unlike Path's, it never raises
+    with contextlib.nullcontext() if is_directory else open_archive(file) as archive:
         plan = session.run(lambda client: client.transfers.plan_import(name, node=node))
         if plan.replicas and file == STDIN_ARGUMENT and not yes:
             raise usage_error(f"the import would replace the data of {', '.join(plan.replicas)}: pass --yes to confirm")
@@ -102,13 +107,21 @@ def import_(session: Session, name: str, file: str, detach: bool, node: str, yes
         async def work(client: Client) -> None:
             from swarmpy.client.images import pieces_of
 
-            chunks = pieces_of(archive, "standard input" if file == STDIN_ARGUMENT else file)
+            source = "standard input" if file == STDIN_ARGUMENT else file
+            chunks = _pack_directory(Path(file)) if archive is None else pieces_of(archive, source)
             transfer = await client.transfers.import_(name, chunks, node=plan.transfer.node_id)
             if not detach:
                 await follow(session, client, transfer)
 
         session.run(work)
     return 0
+
+
+def _pack_directory(directory: Path) -> AsyncIterator[bytes]:
+    from swarmpy.archive import tar
+    from swarmpy.cli.container.copy import stream_from_thread
+
+    return stream_from_thread(lambda out: tar.pack(directory.resolve(), ".", out))
 
 
 @click.command()
@@ -140,7 +153,7 @@ async def follow_cancellation(session: Session, client: Client, transfer_id: str
     with session.if_interrupted("The managers continue to cancel it: see `swarmpy operation ls`."):
         ended = await client.transfers.wait(transfer_id)
     session.echo(f"The {ended.kind} of volume {ended.name} has ended. {_data_location(ended)}")
-    _print_leftovers(session, ended)
+    print_leftovers(session, ended)
 
 
 def describe_plan(plan: TransferPlan) -> str:
@@ -178,7 +191,7 @@ async def follow(session: Session, client: Client, transfer: VolumeTransfer) -> 
     note = continuing_note(f"The {transfer.kind} of volume {transfer.name}", f"volume cancel {transfer.volumes[0]}")
     with session.if_interrupted(note):
         ended = await client.transfers.wait(transfer.id, show)
-    _print_leftovers(session, ended)
+    print_leftovers(session, ended)
     if ended.error:
         raise precondition(f"the {ended.kind} of volume {ended.name} failed: {ended.error}. {_data_location(ended)}")
     session.echo(f"{ended.name}: completed on node {ended.node_name}")
@@ -190,7 +203,7 @@ def _data_location(transfer: VolumeTransfer) -> str:
     return "Its replicas keep their previous data."
 
 
-def _print_leftovers(session: Session, transfer: VolumeTransfer) -> None:
+def print_leftovers(session: Session, transfer: VolumeTransfer) -> None:
     for name in transfer.kept:
         session.echo(f"The previous data is kept; to delete it: swarmpy volume rm --node {transfer.node_name} {name}")
     if transfer.message:

@@ -87,7 +87,7 @@ async def edit(
 ) -> list[str] | Panel:
     """Return a preview of the form's change. Apply it if the form has the digest of a preview of that very change."""
     service = await _unchanged_service(client, service_id, form)
-    flags = list(to_flags(service.effective_spec, form))
+    flags = list(to_flags(service.editable_spec, form))
     spec, command = apply_flags(service.spec, flags), update_command(service.name, flags)
     if not (changes := diff_specs(service.spec, spec, networks={})):
         raise invalid("nothing has changed")

@@ -150,7 +150,7 @@ async def update(call: ApiCall) -> web.Response:
     if call.profile is SocketAccessProfile.FULL:
         requested = preserve_extension_fields(parse_service_request(body), service.spec, body)
         spec = mark_explicit_configs(mark_omitted_settings(requested, body, service), body)
-    elif (restricted := restricted_update(body, service.effective_spec)) is not None:
+    elif (restricted := restricted_update(body, service.editable_spec)) is not None:
         spec = with_allowed_changes(service.spec, restricted)
     else:
         raise ApiError(403, _RESTRICTED_UPDATE_MESSAGE)

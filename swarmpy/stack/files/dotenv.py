@@ -21,7 +21,8 @@ from typing import Final, NamedTuple, cast
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.parsing.pairs import MAX_ENV_FILE_BYTES, read_text
-from swarmpy.stack.files.interpolate import MissingVariableCallback, ignore_missing, interpolate
+from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
+from swarmpy.stack.files.interpolate import MissingVariableCallback, ignore_missing, interpolate, referenced_variables
 from swarmpy.stack.files.limits import LimitError, YamlExpansionBudget
 
 _LINE: Final = re.compile(
@@ -44,6 +45,26 @@ _ESCAPED: Final = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "
 def chain_variables(*layers: Mapping[str, str]) -> Mapping[str, str]:
     """Return a combined view of several variable mappings without copying them. Earlier mappings take priority."""
     return ChainMap(*cast("tuple[dict[str, str], ...]", layers))
+
+
+class WatchedVariables(Mapping[str, str]):
+    """Variables that report their warning, if they have one, when they are first read."""
+
+    def __init__(
+        self, values: Mapping[str, str], warnings: Mapping[str, StackDiagnostic], found: StackDiagnostics
+    ) -> None:
+        self._values, self._warnings, self._found = values, dict(warnings), found
+
+    def __getitem__(self, name: str) -> str:
+        if name in self._warnings:
+            self._found.extend([self._warnings.pop(name)])
+        return self._values[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
 
 
 def check_size(path: Path) -> None:
@@ -99,6 +120,9 @@ def read_dot_env(path: Path, known: Mapping[str, str], budget: YamlExpansionBudg
         if missing:
             message = "defaulting to an empty string; put single quotes around the whole value to keep a literal $"
             warnings[name] = number, f"{name}: the variable {missing[0]} is not set: {message}"
+        elif match is not None and match["single"] is None:
+            for used in filter(warnings.__contains__, referenced_variables(raw_value)):
+                warnings.setdefault(name, warnings[used])
     return DotEnv(found, warnings)
 
 

@@ -35,6 +35,7 @@ class LoadedStack:
     """A merged Compose document, with its base directory and interpolation variables.
 
     `found` holds the errors and warnings from loading. For `compose_volumes`, see `MergedStackFiles`.
+    `variable_warnings` has those about `.env` values that no interpolation has used, by variable.
     """
 
     document: YamlNode
@@ -42,6 +43,7 @@ class LoadedStack:
     variables: Mapping[str, str]
     found: tuple[StackDiagnostic, ...] = ()
     compose_volumes: Mapping[str, YamlNode] = field(default_factory=dict)
+    variable_warnings: Mapping[str, StackDiagnostic] = field(default_factory=dict)
 
 
 def load(
@@ -72,7 +74,7 @@ def load(
     merged = merge_files(documents, variables, environ)
     document, errors = apply_profiles(merged.document, active_profiles(profiles, variables))
     found = (*missing.found.values(), *reader.found, *merged.remarks, *errors)
-    return LoadedStack(document, directory, variables, found, merged.compose_volumes)
+    return LoadedStack(document, directory, variables, found, merged.compose_volumes, reader.dotenv_warnings)
 
 
 def project_directory(first_file: str, environ: Mapping[str, str]) -> Path:
@@ -107,7 +109,7 @@ class _StackLoader:
         self._stdin = stdin
         self._skip_interpolation = skip_interpolation
         self.found: list[StackDiagnostic] = []
-        self._dotenv_warnings: dict[str, StackDiagnostic] = {}
+        self.dotenv_warnings: dict[str, StackDiagnostic] = {}
         self._budget = YamlExpansionBudget()
         self._source = YamlExpansionBudget()  # limits raw input, including comments and whitespace
         self._files = 0
@@ -127,12 +129,12 @@ class _StackLoader:
             self._warn(SourceLocation(name, 1), "", f"is ignored: {error.message}")
             return dict(environ)
         for variable, (line, message) in found.odd.items():
-            self._dotenv_warnings[variable] = StackDiagnostic(SourceLocation(name, line), "", message, is_remark=True)
+            self.dotenv_warnings[variable] = StackDiagnostic(SourceLocation(name, line), "", message, is_remark=True)
         return {**found.values, **environ}
 
     def _interpolate(self, text: str, variables: Mapping[str, str], at: SourceLocation) -> str:
         self.found += [
-            self._dotenv_warnings.pop(name) for name in referenced_variables(text) if name in self._dotenv_warnings
+            self.dotenv_warnings.pop(name) for name in referenced_variables(text) if name in self.dotenv_warnings
         ]
         return interpolate(text, variables, missing=self._missing.callback_for(at), budget=self._budget)
 

@@ -26,11 +26,11 @@ async def test_history_is_replayed_up_to_until() -> None:
 
 async def test_until_deadline_does_not_interrupt_the_consumer() -> None:
     events = EventBus(FakeClock(10.0))
-    following = events.follow(0.0, 10.01)
-    first = asyncio.ensure_future(anext(following))
-    await asyncio.sleep(0)
-    events.publish(event(10.0))
-    assert (await first).at == 10.0
+    events.publish(event(9.0))
+    following = events.follow(9.0, 10.01)
+    assert (await anext(following)).at == 9.0
+    events.publish(event(10.0))  # queued before it is awaited, so the deadline cannot come first
+    assert (await anext(following)).at == 10.0
     loop = asyncio.get_running_loop()
     over = loop.create_future()
     loop.call_later(0.02, over.set_result, None)

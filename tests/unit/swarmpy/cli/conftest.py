@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.cluster.command_line import without_keepalives
 from swarmpy.cli.main import run
 from swarmpy.cli.session import Session
 from tests.support.control import NOW, FakeCluster
@@ -43,7 +44,7 @@ class Shell:
             stdin=lambda: io.TextIOWrapper(io.BytesIO(self.stdin.encode())),
         )
         status = run(words[1:], session)
-        return CommandResult(out.getvalue(), err.getvalue(), status)
+        return CommandResult(without_keepalives(out.getvalue()), err.getvalue(), status)
 
 
 @pytest.fixture

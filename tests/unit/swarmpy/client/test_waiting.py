@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from functools import partial
 
 import msgspec
@@ -13,9 +14,19 @@ from swarmpy.client.convergence import Convergence, Progress, needs_nodes, state
 from swarmpy.client.results import Change
 from swarmpy.client.waiting import converge, tasks_gone
 from swarmpy.errors import SwarmError
+from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
-from swarmpy.model.spec import ContainerSpec, Placement, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec import (
+    ContainerSpec,
+    EndpointSpec,
+    Placement,
+    PortSpec,
+    RestartPolicy,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarmpy.model.states import (
     Availability,
     ModeKind,
@@ -26,6 +37,7 @@ from swarmpy.model.states import (
     UpdateState,
 )
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState, VersionVerdict
 from tests.support.control import NOW, FakeCluster
 
 TEMPLATE = TaskSpec(runtime=Runtime.PROCESS, container=ContainerSpec(args=("sleep", "1")))
@@ -386,3 +398,29 @@ async def test_tasks_gone_waits_for_the_last_one(client: Client, cluster: FakeCl
         await tasks_gone(client, [service.id])
         await tasks_gone(client, [])
     assert left == [3, 2, 1, 0]
+
+
+@pytest.mark.parametrize("state", [VerdictState.GOOD, VerdictState.BAD])
+async def test_converge_waits_for_the_verdict(client, cluster, state):
+    service = (await client.services.create(make_service().spec)).service
+    pending = VersionVerdict(service.spec_version, updated_at=service.updated_at)
+    cluster.put(msgspec.structs.replace(cluster.services[service.id], verdict=pending))
+
+    def judge():
+        verdict = msgspec.structs.replace(pending, state=state, message="wrong port" * (state is VerdictState.BAD))
+        cluster.put(msgspec.structs.replace(cluster.services[service.id], verdict=verdict))
+
+    def judge_late(progress):
+        asyncio.get_running_loop().call_later(0.05, judge)
+
+    with pytest.raises(SwarmError, match="wrong port") if state is VerdictState.BAD else nullcontext():
+        assert (await converge(client, service, monitor_s=0.0, show=judge_late)).verified
+
+
+def test_without_a_verdict_a_new_service_must_listen() -> None:
+    spec = msgspec.structs.replace(
+        make_service(1).spec, endpoint=EndpointSpec(ports=(PortSpec(target=80, published=8080),))
+    )
+    deaf = make_task(1, host_ports=(HostPort(80, 20000),), closed_ports=(TargetPort(80),))
+    progress = progress_of(make_service(spec=spec, created_at=NOW), deaf)
+    assert (progress.converged, progress.held_up) == (False, "task 1: nothing listens on port 80/tcp")

@@ -135,7 +135,7 @@ def test_a_writable_mount_that_may_be_meant_for_data_is_refused(root, files, cau
 def test_data_among_source_files_is_named(root):
     commit_all(write_files(root, {"db.sqlite3": SQLITE, "a-zone.db": "@ IN SOA"}))
     (remark,) = read(root, ".").remarks
-    assert remark.startswith("has db.sqlite3, which will be read-only")
+    assert remark.startswith("has db.sqlite3, whose changes will not last")
 
 
 def test_a_writable_directory_needs_git(root):

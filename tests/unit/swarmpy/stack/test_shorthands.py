@@ -65,7 +65,7 @@ def test_gpus_select_the_gpu_runtime(body: str, env: tuple[str, ...]) -> None:
 
 
 def test_ignored_keys_warn() -> None:
-    found = read("build: ., pull_policy: always, container_name: box, links: [b, 'b:b']")
+    found = read("build: ., pull_policy: build, container_name: box, links: [b, 'b:b']")
     assert [remark.partition(" ")[2].split(" ")[0] for remark in found.remarks] == [
         "services.a.build",
         "services.a.pull_policy",

@@ -17,6 +17,7 @@ from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.service import SourceRevision, UpdateStatus, VersionOrigin
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.reasons import Reason
 from tests.support.control import NOW, run_all
 
@@ -178,42 +179,31 @@ def test_a_log_that_cannot_be_quoted_does_not_hide_the_failure(deploy, monkeypat
     assert deploy(2, pauses).err.startswith(f"Error: service s_web: paused\n{said}")
 
 
-def test_a_service_that_serves_no_port_fails_unless_it_served_none_before(deploy, cluster, monkeypatch):
-    monkeypatch.setattr(watcher, "DEFAULT_DEADLINE_S", 0.0)
-    first = deploy(1, never_listens)
-    assert (first.status, "s_web: converged" in first.out) == (1, False)
-    assert first.err.startswith("Error: service s_web serves none of its ports (80/tcp): nothing listens there")
-    assert "s_web (http://127.0.0.1:8080) is DOWN: no task listens on its ports.\n" in first.err
-    second = deploy(2, never_listens)
-    assert (second.status, second.out.splitlines()[-1]) == (0, "Deployed s in 0.0 s")
-    assert second.err.startswith("Warning: service s_web serves none of its ports")
-    assert deploy(2).err == second.err
+def judge(cluster, service, state, reason="", message=""):
+    service = cluster.services[service.id]
+    verdict = VersionVerdict(service.spec_version, state, reason, message, NOW, service.updated_at)
+    cluster.put(replace(service, verdict=verdict))
 
 
-def test_repeating_a_deploy_with_a_wrong_port_fails_again(deploy, cluster, monkeypatch):
-    def listens_elsewhere(cluster, service):
+def test_a_bad_verdict_fails_a_deploy_and_its_repetition(deploy):
+    def is_bad(cluster, service):
         never_listens(cluster, service)
-        cluster.put(replace(cluster.services[service.id], has_safe_defaults=True))
-        for task in list(cluster.tasks.values()):
-            cluster.put(replace(task, status_reason=Reason.LISTENS_ELSEWHERE, message="it listens on port 5000"))
+        judge(cluster, service, VerdictState.BAD, Reason.LISTENS_ELSEWHERE, "it listens on port 5000; correct that")
 
-    monkeypatch.setattr(watcher, "WRONG_PORT_TIMEOUT_S", 0.0)
-    for attempt in (deploy(1, listens_elsewhere), deploy(1)):
-        assert (attempt.status, "it listens on port 5000" in attempt.err) == (1, True)
+    for attempt in (deploy(1, is_bad), deploy(1)):
+        assert (attempt.status, "s_web: converged" in attempt.out) == (1, False)
+        assert attempt.err.startswith("Error: service s_web: it listens on port 5000; correct that\n")
+        assert "s_web (http://127.0.0.1:8080) is DOWN: no task listens on its ports.\n" in attempt.err
 
 
-def test_a_slow_program_may_open_its_port_after_its_task_has_become_ready(deploy, cluster, monkeypatch):
-    def opens_its_port(rollout):
-        cluster.put(replace(rollout.new_tasks[0], closed_ports=()))
-        return ""
+def test_an_unused_port_of_a_good_version_is_a_warning(deploy):
+    def is_good(cluster, service):
+        never_listens(cluster, service)
+        judge(cluster, service, VerdictState.GOOD)
 
-    monkeypatch.setattr(watcher, "_LISTENER_POLL_INTERVAL_S", 0.0)
-    monkeypatch.setattr(watcher, "other_listeners", opens_its_port)
-    done = deploy(1, never_listens)
-    assert (done.status, "s_web: nothing listens on its ports; waiting up to 10 minutes more\n" in done.out) == (
-        0,
-        True,
-    )
+    done = deploy(1, is_good)
+    assert (done.status, done.out.splitlines()[-1]) == (0, "Deployed s in 0.0 s")
+    assert done.err.startswith("Warning: service s_web serves none of its ports")
 
 
 def test_a_crash_while_other_services_are_awaited_is_noticed(deploy, cluster, monkeypatch):

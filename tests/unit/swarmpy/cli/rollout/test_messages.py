@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.rollout.notices import MAX_NOTICES, NoticeTracker
-from swarmpy.cli.rollout.ports import PortBaseline
 from swarmpy.cli.rollout.status import describe_availability, describe_progress
 from swarmpy.client.convergence import Convergence
 from swarmpy.model.endpoints import HostPort, ServicePort, TargetPort, Transport
@@ -42,7 +41,7 @@ def rollout(*tasks, service=UPDATE):
 
 def timeline(snapshot, seconds=30):
     """Return the lines and the quoted task of the notices about an unchanging rollout, by second."""
-    tracker = NoticeTracker(PortBaseline.of(snapshot))
+    tracker = NoticeTracker()
     notices = ((second, notice) for second in range(seconds) for notice in tracker.update(snapshot, second))
     return [(second, *notice.lines, *([notice.quoted.id] if notice.quoted else [])) for second, notice in notices]
 
@@ -66,7 +65,7 @@ def test_a_start_of_ordinary_length_gets_no_notice():
 
 
 def test_a_task_that_has_begun_to_listen_is_not_reported_as_slow():
-    tracker = NoticeTracker(PortBaseline())
+    tracker = NoticeTracker()
     reasons = ["nothing listens"] * 8 + ["listening, and in probation"] * 5
     snapshots = (rollout(task(2, 1, **{**STARTING, "not_ready_reason": reason})) for reason in reasons)
     assert not any(tracker.update(one, second) for second, one in enumerate(snapshots))
@@ -116,7 +115,7 @@ def test_a_new_service_that_may_be_a_one_off_gets_its_edit(state, condition, por
 
 
 def test_errors_that_always_differ_do_not_flood_the_output():
-    tracker = NoticeTracker(PortBaseline())
+    tracker = NoticeTracker()
     snapshots = (rollout(task(2, 1, **{**CRASHED, "error": f"at {second}"})) for second in range(100))
     assert 0 < sum(len(tracker.update(one, second)) for second, one in enumerate(snapshots)) <= MAX_NOTICES
 

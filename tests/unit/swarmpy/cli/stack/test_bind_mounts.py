@@ -25,7 +25,7 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SECRETS, SERVICE_VERSI
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
-from swarmpy.model.payloads import archives
+from swarmpy.model.payloads import archives, writable_archives
 from swarmpy.model.required_capabilities import needed_capabilities
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import ServiceVersion
@@ -34,11 +34,12 @@ from swarmpy.model.states import Availability, Defaults, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.shipping import uploads
+from swarmpy.spec_diff.diff import replaces_tasks
 from tests.support.api import expect_error
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
 from tests.support.store import put
-from tests.support.users import access_api
+from tests.support.users import access_api, prove_good
 
 DEPLOY = "stack deploy -d --resolve-image never -c compose.yaml shop"
 PLAN = "stack plan --resolve-image never -c compose.yaml shop"
@@ -134,7 +135,7 @@ async def test_only_an_edit_is_sent_and_redeploys_only_its_services(shop):
     shop.write("./site.conf:/etc/site.conf:ro", others=others)
     assert "~ files ./site.conf\n" in await shop.run(PLAN, status=2)
     assert not shop.secrets()
-    assert "B, mounted read-only: ./site.conf and ./src (1 file)\n" in await shop.run()
+    assert "B: ./site.conf and ./src (1 file)\n" in await shop.run()
     assert len(shop.secrets()) == 2
 
     os.utime(shop.root / "site.conf", (1, 1))
@@ -145,7 +146,7 @@ async def test_only_an_edit_is_sent_and_redeploys_only_its_services(shop):
     write_files(shop.root, {"site.conf": "password"})
     planned = await shop.run(PLAN, status=2)
     assert "volumes: files at /etc/site.conf (version 1) -> files at /etc/site.conf (version 2)" in planned
-    assert "read-only: ./site.conf\n" in await shop.run()
+    assert "B: ./site.conf\n" in await shop.run()
     assert [shop.service(f"shop_{name}").spec_version for name in ("web", "api", "db")] == [2, 2, 1]
 
 
@@ -166,7 +167,10 @@ async def test_a_rollback_restores_files_that_a_pruning_deploy_has_dropped(shop)
     before = shop.service().spec
     (shop.root / "src/big").unlink()
     shop.write("./src:/app:ro")
-    assert (await shop.run(f"{DEPLOY} --prune")).count("Removing secret") == 1
+    await shop.run(f"{DEPLOY} --prune")
+    secrets = len(shop.secrets())
+    await prove_good(shop.api, "shop_web")
+    assert len(shop.secrets()) == secrets - 1
     await shop.run(f"{PLAN} --prune")
     assert "not its latest" not in await shop.run("stack rollback -d shop")
     assert shop.service().spec == before
@@ -187,7 +191,7 @@ async def test_all_problems_are_reported_with_their_edits_before_any_change(shop
     assert lines[0] == (
         "  compose.yaml:5: services.web.volumes[0]: ./pgdata is on no node, and does not exist on this machine either. "
         "To keep data there, write `- pgdata2:/var/lib/pg` and add `pgdata2:` to the top-level `volumes:`. "
-        "To send files, create them and add `:ro`"
+        "To send files, create them and add `:ro`. If Compose has this data on a node, change nothing, and add --adopt"
     )
     edits = ("`- ./uploads:/uploads:ro`", "use /var/lib/acme-json/acme.json", "correct the path", "`- ./.aws:/b:ro`")
     for line, edit in zip(lines[1:], (*edits, "`- uploads:/www:ro`"), strict=True):
@@ -341,6 +345,24 @@ async def test_mounts_count_together_against_the_limits(shop, monkeypatch):
     monkeypatch.setattr(uploads, "MAX_BYTES", 6)
     shop.write("./site.conf:/a", others="  api: {image: api, volumes: ['./src:/a:ro']}")
     assert "api.volumes[0]: the stack mounts 7B of the project, and the limit is 6B" in await shop.run(status=1)
+
+
+async def test_files_become_writable_after_an_upgrade_without_a_restart(shop):
+    cluster = get_cluster(shop.api.store.view())
+    safe = replace(cluster.spec, defaults=Defaults.SAFE)
+    shop.write("./site.conf:/a", "./site.conf:/b:ro")
+    specs = []
+    for level in (9, 10):
+        current = get_cluster(shop.api.store.view())
+        await put(shop.api.store, CLUSTERS, replace(current, spec=safe, feature_level=level))
+        await shop.run()
+        specs.append(shop.service().spec)
+    assert [writable_archives(one.task.container) for one in specs] == [[], ["/a"]]
+    assert not replaces_tasks(*specs)
+
+    shop.write("./site.conf:/a:ro", "./site.conf:/b:ro")
+    await shop.run()
+    assert replaces_tasks(specs[-1], shop.service().spec)
 
 
 async def test_an_older_swarm_gets_the_bind_mount(shop):

@@ -5,8 +5,10 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.cli.stack import request
 from swarmpy.cli.stack.dependencies import DependencyWaiter
 from swarmpy.cli.stack.images import StackImages
+from swarmpy.cli.stack.secret_commands import run_secret_commands
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS
 from tests.support.store import put
 
@@ -27,6 +29,10 @@ def interrupt(monkeypatch, project, owner, method, arguments="shop", when=lambda
     monkeypatch.setattr(owner, method, after_another_deploy)
 
 
+def is_waiting(deploy):
+    return deploy.number == 2 and (deploy.run.waits_for if deploy.run else deploy.is_submitted)
+
+
 @pytest.fixture
 async def deployed(project):
     project.write(STACK.format(1, 1, 1))
@@ -45,6 +51,7 @@ async def test_a_slow_build_does_not_overwrite_a_later_deploy_even_if_that_chang
 
 
 async def test_a_deploy_that_is_overtaken_halfway_stops_and_advises_no_rollback(deployed, monkeypatch):
+    await deployed.use_older_manager()
     deployed.write(STACK.format(3, 1, 3), "later.yaml")
     interrupt(monkeypatch, deployed, DependencyWaiter, "wait", when=lambda name, *_: name == "shop_web")
     error = (await deployed.deploy(status=1)).err
@@ -52,18 +59,36 @@ async def test_a_deploy_that_is_overtaken_halfway_stops_and_advises_no_rollback(
     assert deployed.images == {"shop_db": "db:3", "shop_web": "web:1"}
 
 
-async def test_a_deploy_that_is_superseded_while_it_waits_is_told_by_whom(deployed):
+@pytest.mark.parametrize("has_older_manager", [False, True])
+async def test_a_deploy_that_is_superseded_while_it_waits_is_told_by_whom(deployed, has_older_manager):
+    if has_older_manager:
+        await deployed.use_older_manager()
     deployed.write(STACK.format(3, 3, 3), "later.yaml")
     with deployed.api.store.watch() as watch:
         waiting = asyncio.ensure_future(deployed.run("stack deploy -q --resolve-image never shop", status=1))
-        while (
-            not (await deployed.api.admin.deploys.list("shop"))[0].is_submitted
-            or "web:2" not in deployed.images.values()
-        ):
+        while not is_waiting((await deployed.api.admin.deploys.list("shop"))[0]):
             await watch.next()
     await deployed.deploy("-c later.yaml shop")
     error = (await waiting).err
     assert "has superseded this one: local deployed" in error and "rollback" not in error
+
+
+async def test_a_deploy_that_waits_for_a_secrets_command_does_not_overwrite_a_later_one(deployed, monkeypatch):
+    def run_slowly(*arguments, **options):
+        asyncio.run_coroutine_threadsafe(deploy_later(), loop).result()
+        return run_secret_commands(*arguments, **options)
+
+    async def deploy_later():
+        monkeypatch.setattr(request, "run_secret_commands", run_secret_commands)
+        await deployed.api.clock.advance(1.0)
+        await deployed.deploy("-c later.yaml shop")
+
+    loop = asyncio.get_running_loop()
+    deployed.write(STACK.format(3, 3, 3), "later.yaml")
+    deployed.write(STACK.format(2, 2, 2) + "\nsecrets: {key: {x-command: [/bin/echo, k]}}")
+    monkeypatch.setattr(request, "run_secret_commands", run_slowly)
+    assert "has superseded this one" in (await deployed.deploy("--allow-commands shop", status=1)).err
+    assert deployed.images == {"shop_db": "db:3", "shop_web": "web:3"}
 
 
 async def test_deploys_of_different_services_do_not_conflict(deployed, monkeypatch):

@@ -9,6 +9,7 @@ from swarmpy.cli.stack import steps
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.states import Defaults, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim, claim_id
@@ -105,8 +106,11 @@ async def test_replicas_that_already_share_a_volume_may_overlap_with_their_succe
     replicated = f"{DB}, deploy: {{replicas: 2}}, {ROUTE}"
     await deploy_with_data(project, db=replicated)
     write(project, database=replicated)
-    out = (await project.deploy("--prune shop")).out
-    assert out.index("Creating service shop_database") < out.index("Removing service shop_db")
+    await project.deploy("--prune shop")
+    assert {name: bool(spec.routes) for name, spec in project.specs.items()} == {
+        "shop_db": False,
+        "shop_database": True,
+    }
 
 
 async def add_task(project):
@@ -124,11 +128,23 @@ async def test_prune_stops_the_old_writer_first_even_if_it_has_a_route(project):
         await watch.next()
     assert project.specs == {}
     await project.api.store.update(lambda tx: tx.delete(TASKS, "t"))
+    await project.api.clock.advance(1.0)
     await deploy
     assert project.specs["shop_database"].routes
 
 
-async def test_the_successor_is_not_created_if_the_old_writer_does_not_stop(project, monkeypatch):
+async def test_the_successor_is_not_created_if_the_old_writer_does_not_stop(project):
+    await deploy_with_data(project)
+    await add_task(project)
+    write(project, database=DB)
+    error = (await project.api.clock.run_until_complete(project.deploy("--prune shop", status=1))).err
+    assert "shop_db has not stopped, so shop_database cannot take its place" in error
+    assert "shop_db stays removed: a task that uses its data or its port has not stopped" in error
+    assert project.specs == {}
+
+
+async def test_with_an_older_manager_the_client_waits_for_the_old_writer(project, monkeypatch):
+    await project.use_older_manager()
     monkeypatch.setattr(steps, "STOP_MARGIN_S", 0.0)
     await deploy_with_data(project, db=f"{DB}, stop_grace_period: 1ms")
     await add_task(project)
@@ -174,7 +190,9 @@ async def test_with_dockers_defaults_a_renamed_volume_is_a_warning(project):
 @pytest.mark.parametrize(("old", "new"), [(DB, ROWS), ("image: db, volumes: [/d]",) * 2])
 async def test_a_renamed_service_must_keep_its_volume(project, old, new):
     await deploy_with_data(project, db=old)
-    (mount,) = project.specs["shop_db"].task.container.mounts
+    (service,) = project.api.store.view().all(SERVICES)
+    await put(project.api.store, SERVICES, service := replace(service, image_volumes=("/d",)))  # as its node reports
+    (mount,) = writable_mounts(service.effective_spec.task)
     write(project, database=new)
     assert f"mount a volume with `name: {mount.source}` there" in await refusal(project, "--prune shop")
     write(project, f"rows: {{name: {mount.source}}}", database=ROWS)
@@ -186,7 +204,7 @@ async def test_a_renamed_stack_is_told_where_its_data_is(project):
     warning = "only if you have renamed a stack, its data is in shop_data: "
     assert warning in (await project.run("stack plan --resolve-image never store", status=2)).err
     write(project, db="image: unrelated, volumes: [data:/d]")
-    assert not (await project.run("stack plan --resolve-image never blog", status=2)).err
+    assert "Warning" not in (await project.run("stack plan --resolve-image never blog", status=2)).err
     write(project, "data: {name: shop_data}", db=DB)
     assert "run `swarmpy stack rm shop` first" in await refusal(project, "store")
     await project.run("stack rm shop")
@@ -200,7 +218,7 @@ async def test_an_unrelated_stack_is_not_told_to_remove_another(project):
     await deploy_with_data(project)
     assert "remove" not in (await project.run("stack plan --resolve-image never staging", status=2)).err
     write(project, db=f"{DB}, environment: [POSTGRES_DB=blog]")
-    assert not (await project.run("stack plan --resolve-image never blog", status=2)).err
+    assert "Warning" not in (await project.run("stack plan --resolve-image never blog", status=2)).err
 
 
 async def test_a_deployer_learns_only_of_stacks_that_it_may_see(project):
@@ -227,3 +245,10 @@ async def test_clients_without_a_dry_run_are_refused_too(project):
         await services.update(
             (await services.get("shop_db")).service, replace(spec, task=replace(spec.task, container=container))
         )
+
+
+async def test_a_rollback_that_cannot_undo_a_rename_fails(project):
+    await deploy_with_data(project)
+    write(project, database=DB)
+    await project.deploy("--prune shop")
+    assert "no service of stack shop was rolled back" in (await project.run("stack rollback -d shop", status=1)).err

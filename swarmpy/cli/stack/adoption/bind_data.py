@@ -1,0 +1,63 @@
+"""The distinction between a writable bind mount that holds data and one that holds deployed files. Pure."""
+
+from __future__ import annotations
+
+import fnmatch
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.model import adoption as model
+from swarmpy.shipping.bind_mounts import BindMount, abbreviate, slug, volume_edit
+
+if TYPE_CHECKING:
+    pass
+
+_STACK_FILES: Final = ("*compose*.y*ml", ".env*")
+"""Files that a project's directory has for Compose. They may differ on this machine without being data."""
+
+
+def data_reason(
+    contents: model.PathContents,
+    local_fingerprints: Mapping[str, Mapping[str, int] | None],
+    source: str,
+    covered: Sequence[str],
+) -> str:
+    """Return why a writable bind mount holds data; empty if it has only what a deploy sends, or is the node's own.
+
+    Args:
+        local_fingerprints: see `LocalProject.fingerprints`.
+        covered: the relative paths inside the mount that belong to other mounts.
+    """
+    prefixes = tuple(f"{path}/" for path in covered)
+
+    def uncovered(names: Iterable[str]) -> list[str]:
+        return sorted(name for name in names if not f"{name}/".startswith(prefixes))
+
+    if databases := uncovered(contents.databases):
+        return f"has a database ({databases[0]})" if databases[0] else "has a database"
+    if source not in local_fingerprints:
+        return ""
+    if (sent := local_fingerprints[source]) is None or contents.fingerprints is None:
+        return "has files that a deploy would not send"
+    differing = (name for name, fingerprint in contents.fingerprints.items() if sent.get(name) != fingerprint)
+    names = uncovered(name for name in differing if not _is_stack_file(name))
+    if not names:
+        return ""
+    where = f" in {abbreviate(names)}" if any(names) else ""  # a single file has the empty name
+    return f"differs from this machine's{where}"
+
+
+def _is_stack_file(name: str) -> bool:
+    return any(fnmatch.fnmatch(name, pattern) for pattern in _STACK_FILES)
+
+
+def frozen_code_error(bind: BindMount, key: str, reason: str, *, is_file: bool) -> str:
+    """Explain a mount that is both edited and written to. As a volume, it would ignore the edits of later deploys."""
+    if is_file:
+        return f"{key} on the node {reason}: make them equal or, if the service writes it, remove this machine's"
+    return (
+        f"the mount of {key} has files that you deploy, but on the node it {reason}. If all its data is in "
+        f"subdirectories, add a named volume for each, such as `- uploads:{bind.target}/uploads`, and have the node's "
+        f"other files in Git here. Otherwise write {volume_edit(bind, slug(key))}: no deploy changes that copy, so "
+        f"mount what you edit on top of it, as `- {key}/NAME:{bind.target}/NAME:ro`"
+    )

@@ -1,0 +1,32 @@
+"""The test of whether a failed adoption's new tasks may have accepted work, which an undo would lose. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.network import HOST
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import TaskState
+
+if TYPE_CHECKING:
+    from swarmpy.model.task import Task
+
+
+def may_have_served(spec: ServiceSpec, seen: Iterable[Task], last: Iterable[Task]) -> bool:
+    """Return whether a service may have accepted work from outside its stack.
+
+    Args:
+        seen: every state that its tasks have been in.
+        last: its tasks as they are now.
+    """
+    ports = [port for port in spec.endpoint.ports if port.publish or port.published]
+    has_host_port = any(port.mode is PublishMode.HOST for port in ports)
+    has_host_network = any(network.target == HOST for network in spec.task.networks)
+    if has_host_port or has_host_network or spec.mode.schedule is not None:
+        return any(task.pid or task.state is TaskState.RUNNING or task.exit_code is not None for task in seen)
+    if ports or spec.routes:
+        return any(task.is_endpoint and not task.serves_no_port for task in seen)
+    is_worker = not spec.mode.kind.is_job and not spec.endpoint.ports  # it may fetch its work
+    return is_worker and any(task.is_endpoint and not task.has_listened for task in last)

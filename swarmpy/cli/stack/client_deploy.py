@@ -1,0 +1,142 @@
+"""A deploy whose changes the client makes itself, because a manager runs a release that cannot carry it out."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.cli.rollout.group import RolloutGroup
+from swarmpy.cli.stack.data import remove_data, unused_data
+from swarmpy.cli.stack.dependencies import DependencyWaiter
+from swarmpy.cli.stack.networks import list_stack_networks, remove_networks, unused_networks
+from swarmpy.cli.stack.report import DeployOutcome, describe_sites
+from swarmpy.cli.stack.state import list_stack_services
+from swarmpy.cli.stack.steps import StepRunner
+from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.update_defaults import has_new_image_for_data
+from swarmpy.stack.failure_report import failure_report
+from swarmpy.stack.plan import DeployAction, DeployStep
+
+if TYPE_CHECKING:
+    from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.cli.service.images import ServiceImageResolver
+    from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.ordering import DeployOrder
+    from swarmpy.cli.stack.request import DeployRequest
+    from swarmpy.client import Client
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.service import Service
+    from swarmpy.stack.order import StackService
+
+_INTERRUPTED_MESSAGE: Final = (
+    "Submitted changes continue in the background: see `swarmpy stack ps {}`. Deploy again to apply the rest."
+)
+
+
+class ClientDeploy:
+    """Submits the services one by one. It stops at a failure, and undoes nothing."""
+
+    def __init__(
+        self,
+        board: StatusBoard,
+        client: Client,
+        cluster: Cluster,
+        request: DeployRequest,
+        resolver: ServiceImageResolver,
+        order: DeployOrder,
+    ) -> None:
+        self._board, self._session, self._client = board, board.session, client
+        self._request, self._order = request, order
+        self._steps: Sequence[DeployStep] = ()
+        self._sent: list[DeployStep] = []
+        self._rollouts = RolloutGroup(board, client)
+        self._runner = StepRunner(board, client, cluster, resolver, self._rollouts, self._sent)
+
+    async def submit(
+        self, services: Sequence[StackService], steps: Sequence[DeployStep], existing: Sequence[Service]
+    ) -> None:
+        session, client, request, self._steps = self._session, self._client, self._request, steps
+        if not request.no_backup:
+            await back_up_before_update(session, client, steps, existing)
+        declared, flush = request.whole or services, self._runner.flush_warnings
+        waiter = DependencyWaiter(self._board, self._rollouts, declared, steps, flush, detach=request.detach)
+        awaited = waiter.awaited_by({one.spec.name for one in services})
+        for service in (one for one in existing if one.name in awaited):
+            self._runner.add_dependency(service)
+        with session.if_interrupted(_INTERRUPTED_MESSAGE.format(request.name)):
+            await self._runner.run(services, steps, waiter)
+        if request.prune:
+            networks = unused_networks(await list_stack_networks(client, request.name), request.desired)
+            await remove_networks(session, client, networks)
+            await remove_data(session, client, await unused_data(client, request))
+
+    async def wait(self) -> DeployOutcome:
+        with self._session.if_interrupted(_INTERRUPTED_MESSAGE.format(self._request.name)):
+            results = await self._rollouts.wait()
+        if (later := await self._order.find_later()) is not None and later.has_won:
+            raise later.error
+        return DeployOutcome(self._runner.changed, self._rollouts.reachable, results)
+
+    @contextlib.asynccontextmanager
+    async def reporting_failure(self, rotated: Sequence[str]) -> AsyncIterator[None]:
+        """Add to the block's error what the deploy has changed, and how to undo it."""
+        try:
+            yield
+        except SwarmError as error:
+            raise await self._with_report(error, rotated) from error
+
+    async def _with_report(self, error: SwarmError, rotated: Sequence[str]) -> SwarmError:
+        name = self._request.name
+        later, undone = None, list[str]()
+        if not error.retryable:
+            with contextlib.suppress(SwarmError):  # the deploy's own error is the one to report
+                later = await self._order.find_later()
+                undone = await _rolled_back(self._client, name, self._runner.changed)
+        if later is not None and later.has_won:
+            return later.error
+        report = failure_report(
+            name, self._steps, self._sent, data=rotated, rolled_back=undone, is_latest=later is None
+        )
+        if later is not None and error.code is not Code.OUT_OF_SEQUENCE:
+            report += f"\nSince then, {later.deploy.summary}, so a rollback would undo that deploy."
+        failed = self._rollouts.failed
+        sites = await describe_sites(self._session, self._client, name, failed) if failed else []
+        return SwarmError(
+            error.code, "\n".join((error.message, *sites)) + report, retryable=error.retryable, reason=error.reason
+        )
+
+
+async def back_up_before_update(
+    session: Session, client: Client, steps: Sequence[DeployStep], existing: Sequence[Service]
+) -> None:
+    """Run all backups of a stack if a ready-made image changes. These older managers store no restore point."""
+    updates = {
+        step.name: (step.service.spec, step.spec)
+        for step in steps
+        if step.service and step.spec and step.action is DeployAction.UPDATE
+    }
+    protected = {service.name for service in existing if service.spec.backup is not None}
+    if not protected or not any(has_new_image_for_data(*specs) for specs in updates.values()):
+        return
+    backups = client.backups
+    scheduled = {status.service for status in await backups.list() if status.schedule and status.target}
+    for name in sorted(protected & scheduled):
+        try:
+            for status in await backups.wait(await backups.start(name)):
+                if status.backup.error or status.latest is None:
+                    raise precondition(f"the backup of {status.label} failed: {status.backup.error}")
+                session.echo(f"Backed up {status.label}: backup {status.latest.short_id} in {status.target}")
+        except SwarmError as error:
+            counts = (await client.services.get(name)).status
+            if name not in updates or counts.running >= max(counts.desired, 1):
+                raise precondition(f"{error.message}. Fix that and deploy again, or add --no-backup") from error
+            session.warn(f"Warning: {name} is down, so this deploy continues without its backup")
+
+
+async def _rolled_back(client: Client, name: str, changed: Sequence[Service]) -> list[str]:
+    """Return the names of the changed services that have since been rolled back."""
+    versions = {service.id: service.spec_version for service in changed}
+    services = await list_stack_services(client, name) if changed else []
+    newer = (one for one in services if one.spec_version > versions.get(one.id, one.spec_version))
+    return [one.name for one in newer if one.origin is not None and one.origin.restored_from]

@@ -1,0 +1,127 @@
+"""The step of a deploy that leaves services on the images they have, although their tags have moved."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from swarmpy.cli.service.images import with_image
+from swarmpy.cli.service.node_images import digests_on_nodes
+from swarmpy.cli.stack.state import task_nodes
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.registry.reference import is_from_tag, parse_reference
+from swarmpy.shipping.platforms import node_platforms
+from swarmpy.spec_diff.diff import replaces_tasks
+from swarmpy.stack.plan import DeployAction, DeployStep
+from swarmpy.stack.pull_policy import have_same_manifests, is_official, keeps_digest
+
+if TYPE_CHECKING:
+    from swarmpy.cli.service.images import ServiceImageResolver
+    from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.request import DeployRequest
+    from swarmpy.client import Client
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.order import StackService
+
+
+class KeptImages:
+    """Applies `swarmpy.stack.pull_policy` to one deploy, unless the user has passed `--resolve-image`."""
+
+    def __init__(
+        self, session: Session, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
+    ) -> None:
+        self._session, self._client, self._cluster = session, client, cluster
+        self._request, self._resolver = request, resolver
+        self._unpinned: set[str] = set()  # the names of the services that keep a tag without a digest
+
+    async def apply(self, stack: ConvertedStack, existing: Iterable[Service]) -> ConvertedStack:
+        """Return the stack with the images that its services keep. The resolver then leaves those alone."""
+        if self._request.has_resolve_flag:
+            return stack
+        deployed, services = {one.name: one for one in existing}, []
+        for one in stack.services:
+            if image := await self._kept_image(one, deployed.get(one.spec.name)):
+                self._resolver.skip_lookup(one.spec.name)
+            services.append(replace(one, spec=with_image(one.spec, image)) if image else one)
+        return replace(stack, services=services)
+
+    async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
+        """Give a kept tag without a digest the digest that the nodes have, if its tasks are replaced anyway.
+
+        A node would otherwise check the tag for the new tasks. Pinning it any earlier would restart the service.
+        """
+        pinned = []
+        for step in steps:
+            spec, service = step.spec, step.service
+            is_written = step.name in self._unpinned and step.action in (DeployAction.CREATE, DeployAction.UPDATE)
+            if is_written and spec is not None and (service is None or replaces_tasks(service.spec, spec)):
+                pinned.append(replace(step, spec=await self._with_local_digest(spec, service)))
+            else:
+                pinned.append(step)
+        return pinned
+
+    async def _kept_image(self, service: StackService, deployed: Service | None) -> str:
+        """Return the image that a service keeps; empty if it gets the one that the file names."""
+        spec, is_safe = service.spec, self._cluster.spec.has_safe_defaults
+        tag = spec.task.container.image
+        if not tag or "@" in tag or is_swarm_image(tag):
+            return ""
+        has_data = deployed is None or any(writable_mounts(one.task) for one in (spec, deployed.effective_spec))
+        keeps = keeps_digest(tag, service.pull_policy, has_data=has_data, has_safe_defaults=is_safe)
+        if deployed is None:
+            old = await self._data_image(spec) if keeps else ""
+        else:
+            old = deployed.spec.task.container.image
+        if not is_from_tag(old, tag) or not (keeps or (is_safe and "@" in old)):
+            return ""
+        if "@" not in old:
+            if is_official(tag):  # any other may have been loaded on the nodes, and be replaced there
+                self._unpinned.add(spec.name)
+                self._note(service, f"has no digest, so it is unknown whether a newer {tag} exists", "the current one")
+            return old
+        latest = await self._resolver.latest(tag)
+        if isinstance(latest, SwarmError):
+            if keeps:
+                self._session.warn_once(f"Note: it is unknown whether a newer {tag} exists: {latest.message}")
+            return old if keeps else ""
+        if latest.partition("@")[2] == old.partition("@")[2] or await self._is_same_on_nodes(old, latest):
+            return old
+        if keeps:
+            kept = "keeps its image" if deployed else "gets the image that last ran on its data"
+            self._note(service, f"{kept}, but a newer {tag} exists", "it")
+        return old if keeps else ""
+
+    async def _data_image(self, spec: ServiceSpec) -> str:
+        """Return the image that last ran on the data which a new service would find."""
+        try:
+            return (await self._client.services.check(spec)).data_image
+        except SwarmError as error:
+            if error.code is not Code.NOT_SUPPORTED:
+                raise
+            return ""  # the managers run 0.2.0
+
+    async def _is_same_on_nodes(self, old: str, new: str) -> bool:
+        after = await self._resolver.manifests(new)
+        before = await self._resolver.manifests(old) if after else {}
+        return bool(before) and have_same_manifests(before, after, node_platforms(await self._client.nodes.list()))
+
+    async def _with_local_digest(self, spec: ServiceSpec, deployed: Service | None) -> ServiceSpec:
+        tag = spec.task.container.image
+        nodes = (await task_nodes(self._client, [deployed])).get(spec.name) if deployed else None
+        digests = await digests_on_nodes(self._client, tag, nodes)
+        if len(digests) == 1:
+            return with_image(spec, replace(parse_reference(tag), digest=digests.pop()).familiar())
+        self._session.warn(
+            f"Warning: {spec.name}: the digest that it ran is unknown, so its new tasks get the current {tag}"
+        )
+        return await self._resolver.pin(spec)
+
+    def _note(self, service: StackService, state: str, what: str) -> None:
+        command = self._request.upgrade_command(service.short)
+        self._session.warn(f"Note: {service.spec.name} {state}; to take {what}, run `{command}`")

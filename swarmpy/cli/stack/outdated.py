@@ -1,0 +1,116 @@
+"""`swarmpy stack outdated`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from swarmpy.cli.output.formats import is_default_table, list_options, show_list
+from swarmpy.cli.session import Session
+from swarmpy.errors import SwarmError, not_found
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.model.service import Service
+
+_COLUMNS: Final = {"SERVICE": "Name", "IMAGE": "Image", "STATUS": "Status", "DETAILS": "Details"}
+_MAX_LOOKUPS: Final = 8
+
+
+@click.command("outdated")
+@list_options
+@click.argument("names", metavar="[STACK...]", nargs=-1)
+@click.pass_obj
+def stack_outdated(session: Session, format_: str, quiet: bool, names: Sequence[str]) -> None:
+    """List the services whose image tag has moved in its registry (default: of all stacks).
+
+    Nothing is pulled or changed. The status is `unknown` where the registry could not be asked.
+    """
+
+    async def work(client: Client) -> list[dict[str, Any]]:
+        from swarmpy.client import ServiceFilter
+        from swarmpy.model.spec import STACK_LABEL
+
+        entries = await client.services.list(ServiceFilter(labels={STACK_LABEL: ""}))
+        listed = [entry.service for entry in entries]
+        if missing := [name for name in names if all(service.stack != name for service in listed)]:
+            raise not_found(f"nothing found in stack: {missing[0]}")
+        chosen = [service for service in listed if not names or service.stack in names]
+        return await _check(session, client, chosen)
+
+    rows = session.run(work)
+    show_list(session, _COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
+    if is_default_table(format_) and not quiet and any(row["Status"] == "outdated" for row in rows):
+        session.warn(
+            "To update one, run `swarmpy stack deploy --resolve-image always STACK SERVICE`. If its file names a "
+            "digest, change that first."
+        )
+
+
+async def _check(session: Session, client: Client, services: Sequence[Service]) -> list[dict[str, Any]]:
+    """Return a row for each service that is outdated, or whose status is unknown.
+
+    Each tag is looked up once, with a HEAD request, which registries do not count as a pull.
+    """
+    import asyncio
+
+    from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
+
+    resolver = ServiceImageResolver(session, client, ResolveImagePolicy.ALWAYS, with_auth=False)
+    by_name = sorted(services, key=lambda service: service.name)
+    tagged = [(service, tag) for service in by_name if (tag := _tag(service))]
+    limit = asyncio.Semaphore(_MAX_LOOKUPS)
+
+    async def look_up(tag: str) -> tuple[str, str | SwarmError]:
+        async with limit:
+            return tag, await resolver.latest(tag)
+
+    latest = dict(await asyncio.gather(*map(look_up, {tag for _, tag in tagged})))
+    rows = [_row(service, tag, await _running_digest(client, service, tag), latest[tag]) for service, tag in tagged]
+    return [row for row in rows if not row["Digest"] or row["Digest"] != row["LatestDigest"]]
+
+
+def _tag(service: Service) -> str:
+    """Return the image's name in a form that all its spellings share; empty if it has no tag that can move."""
+    from dataclasses import replace
+
+    from swarmpy.model.swarm_image import is_swarm_image
+    from swarmpy.registry.reference import parse_reference
+
+    image = service.spec.task.container.image
+    if not image or is_swarm_image(image):
+        return ""
+    name = parse_reference(image)
+    return "" if name.digest and not name.tag else replace(name, tag=name.tag or "latest", digest="").familiar()
+
+
+async def _running_digest(client: Client, service: Service, tag: str) -> str:
+    from swarmpy.cli.service.node_images import digests_on_nodes
+    from swarmpy.cli.stack.state import task_nodes
+
+    if digest := service.spec.task.container.image.partition("@")[2]:
+        return digest
+    nodes = (await task_nodes(client, [service])).get(service.name)
+    digests = await digests_on_nodes(client, tag, nodes) if nodes else set()
+    return digests.pop() if len(digests) == 1 else ""
+
+
+def _row(service: Service, tag: str, digest: str, latest: str | SwarmError) -> dict[str, Any]:
+    newest = "" if isinstance(latest, SwarmError) else latest.partition("@")[2]
+    if isinstance(latest, SwarmError):
+        details = latest.message
+    elif not digest:
+        details = "it was deployed without a digest, and its nodes report none that they agree on"
+    else:
+        details = " -> ".join(value.partition(":")[2][:12] for value in (digest, newest))
+    return {
+        "Name": service.name,
+        "Stack": service.stack,
+        "Image": tag,
+        "Status": "outdated" if digest and newest else "unknown",
+        "Digest": digest,
+        "LatestDigest": newest,
+        "Details": details,
+    }

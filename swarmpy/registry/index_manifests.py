@@ -1,0 +1,19 @@
+"""Lookup of the manifests in an image index, without pulling the image."""
+
+from __future__ import annotations
+
+from swarmpy.registry.client import RegistryClient
+from swarmpy.registry.manifests import Index, decode
+from swarmpy.registry.reference import Reference
+
+
+async def fetch_manifests(registry: RegistryClient, name: Reference) -> dict[str, str]:
+    """Return the platform of each manifest in an index by its digest, without attestations; empty if it is no index.
+
+    Raises:
+        SwarmError: a request failed, or CORRUPT.
+    """
+    found, raw = await registry.manifest(name)
+    document = decode(raw, found.media_type, f"the image {name.familiar()}")
+    entries = document.manifests if isinstance(document, Index) else ()
+    return {one.digest: str(platform) for one in entries if one.platform and (platform := one.platform.as_platform())}

@@ -1,0 +1,62 @@
+"""The named volumes that release 0.5.0 put into a spec, where a swarm now has image volumes. No I/O.
+
+A deployed service keeps them, so that an upgrade restarts nothing. A swarm with nodes of that release still gets new
+ones, since those nodes do not report an image's `VOLUME`. Both kinds have the same names, and thus the same data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from swarmpy.model.backup_policy import BackupMode
+from swarmpy.model.image_volumes import (
+    for_one_replica,
+    is_scratch,
+    own_volumes,
+    uncovering_paths,
+    unnamed_data_paths,
+    with_image_volumes,
+)
+from swarmpy.model.mounts import is_single_replica
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import ModeKind, Runtime
+from swarmpy.model.swarm_image import is_swarm_image
+
+
+def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decide: bool) -> ServiceSpec:
+    """Return the spec with the deployed service's volumes, except for those that hold no data once its image changes.
+
+    Several replicas would share them, and they would count against a dump. The managers then take them over.
+    """
+    has_dump = spec.backup is not None and spec.backup.mode is BackupMode.DUMP
+    if not is_single_replica(spec) or (has_dump and nodes_decide):
+        return spec
+    paths = set(own_volumes(deployed))
+    if spec.task.container.image != deployed.task.container.image:
+        paths = {path for path in paths if not is_scratch(path)} - (
+            uncovering_paths(spec.task) if nodes_decide else set()
+        )
+    return _with_volumes(spec, paths)
+
+
+def needs_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec | None) -> bool:
+    """Return whether to name a service's volumes now. Those of a running task wait until its image changes anyway.
+
+    An older node would never give them the files of a later build.
+    """
+    image = spec.task.container.image
+    is_single = (
+        spec.task.runtime is Runtime.CONTAINER and spec.mode.kind is ModeKind.REPLICATED and is_single_replica(spec)
+    )
+    return is_single and not is_swarm_image(image) and (deployed is None or deployed.task.container.image != image)
+
+
+def add_legacy_volumes(spec: ServiceSpec, image_volumes: Iterable[str]) -> ServiceSpec:
+    return _with_volumes(spec, unnamed_data_paths(spec.task, image_volumes))
+
+
+def _with_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
+    mounted = with_image_volumes(spec, paths)
+    return spec if mounted is spec else replace(spec, task=for_one_replica(mounted.task, 1))
