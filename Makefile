@@ -45,8 +45,8 @@ unit: $(STAMP) ## Run the unit tests that are not marked slow (`make unit/manage
 unit/%: $(STAMP)
 	@$(BIN)/python -m pytest -q -m "not slow" tests/$@
 
-test: $(STAMP) ## Run all tests, JOBS=6 at a time (the last line lists what skipped tests need)
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -q
+test: $(STAMP) ## Run all tests or TESTS="PATH...", JOBS=6 at a time (the last line lists what skipped tests need)
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -q $(TESTS)
 
 e2e: $(STAMP) ## Run only the end-to-end tests
 	@$(BIN)/python -m pytest -q -m e2e
@@ -84,8 +84,8 @@ sim: $(STAMP) ## Simulate Raft clusters with random seeds (SEED=7 replays one, M
 sim-planted: $(STAMP) ## Inject bugs into Raft one at a time and report which invariant catches each, and how quickly
 	@$(BIN)/python -m scripts.sim --planted --jobs 2
 
-ci-faults: $(STAMP) ## Run ten rounds of fault injection on real managers and check their histories
-	@$(BIN)/python -m scripts.faults --rounds 10 $(if $(SEED),--seed $(SEED))
+ci-faults: $(STAMP) ## Run ROUNDS=10 rounds of fault injection on real managers and check their histories
+	@$(BIN)/python -m scripts.faults --rounds $(or $(ROUNDS),10) $(if $(SEED),--seed $(SEED))
 
 faults: $(STAMP) ## Run fault injection for MINUTES=60 (SEED=7 sets the first seed)
 	@$(BIN)/python -m scripts.faults --minutes $(or $(MINUTES),60) $(if $(SEED),--seed $(SEED))
@@ -93,9 +93,9 @@ faults: $(STAMP) ## Run fault injection for MINUTES=60 (SEED=7 sets the first se
 trial: $(STAMP) ## As root, run examples/production through releases and failures (EVENTS="drain power-loss" selects some)
 	@$(BIN)/python -m scripts.trial $(EVENTS)
 
-apps: $(STAMP) ## As root, compare real applications under Compose and swarmpy (PROJECTS="redis wiki" and EVENTS=reboot select some)
+apps: $(STAMP) ## As root, compare real applications under Compose and swarmpy (PROJECTS="redis wiki" and EVENTS=reboot select some; PART=deploys, adopt or updates tries those instead)
 	@$(BIN)/python -m scripts.apps $(PROJECTS) --events $(EVENTS) --sides $(SIDES) $(if $(COMMIT),--commit $(COMMIT)) \
-		$(if $(filter-out 0,$(KEEP)),--keep)
+		$(if $(filter-out 0,$(KEEP)),--keep) $(if $(PART),--part $(PART)) --cases $(CASES)
 
 qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEED=7, STAGES="upgrade soak events rebuild apps benchmarks")
 	@$(BIN)/python -m scripts.qualify $(STAGES) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
@@ -104,7 +104,7 @@ qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEE
 guide: $(STAMP) ## As root, run the commands of the whole guide; `make test` runs those for one server
 	@SWARMPY_WHOLE_GUIDE=1 SWARMPY_REQUIRE=root,apt,conda $(BIN)/python -m pytest -q tests/e2e/test_guide.py
 
-platforms: $(STAMP) ## As root, test the platforms that CI leaves out (PARTS="debian-12 containerd-2 system-python newest-python")
+platforms: $(STAMP) ## As root, test the platforms that CI leaves out (PARTS="debian-12 containerd-2 system-python newest-python user")
 	@.ci/platforms $(PARTS)
 
 bench: $(STAMP) ## Run all benchmarks in scripts/bench (lists the Debian packages of missing comparison tools)

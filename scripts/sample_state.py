@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from scripts.cluster import Cluster, Node, until
 from swarmpy import __version__
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY
+from swarmpy.model import adoption
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.service import RegistryAuth, SourceRevision
 from swarmpy.model.spec import (
@@ -282,6 +283,7 @@ async def populate(cluster: Cluster) -> None:
     await _run_commands(node, SPARE_NODE_COMMANDS)
     await _run_commands(node, SETUP_COMMANDS)
     await node.client.services.create(WITH_PASSWORD, auth=PASSWORD)
+    await _record_adoption(node)
     await _add_issuer(node)
     await _order_certificate(node, root)
     await _set_dns_provider(node, root)
@@ -353,6 +355,19 @@ async def _upgrade(node: Node, root: Path) -> None:
     archive = make_release(root / "rebuilt", __version__, code="# rebuilt")
     await node.cli("swarm", "upgrade", str(archive), "--snapshot", str(root / "before.snap"), timeout_s=180.0)
     await node.cli("swarm", "upgrade", "--finalize")
+
+
+async def _record_adoption(node: Node) -> None:
+    """Store what an interrupted `stack deploy --adopt` leaves. A real one would need Docker."""
+    record = adoption.Adoption(
+        *("adopted", "old", (await node.client.nodes.get(node.name)).id),
+        containers=(adoption.OldContainer("0123", "old-db-1", 1, True, "on-failure", 3),),
+        volumes=("adopted_dir",),
+        paths=(adoption.AdoptedPath("./app.db", "/srv/old/app.db", "adopted_dir", "app.db", is_copied=True),),
+        images={"db": adoption.AdoptedImage("db:1", "db:1", "sha256:0", "PG_VERSION=15")},
+        replicas=(adoption.AdoptedReplica("adopted_db", 1, ("adopted_dir",), "0123", "db:1"),),
+    )
+    await node.client.adoptions.store(record)
 
 
 async def _add_issuer(node: Node) -> None:

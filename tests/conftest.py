@@ -23,7 +23,6 @@ from scripts.cluster.forks import shared_server
 from scripts.cluster.sandbox import isolated_run
 from tests.support.clock import IdleAwareLoop
 from tests.support.needs_plugin import NeedsPlugin
-from tests.support.user_dependence import deselect_user_independent
 
 ROOT: Final = Path(__file__).parent.parent
 
@@ -129,8 +128,6 @@ def load_a_part(worker: dict[str, Any]) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Under xdist, run long modules first, so that no worker is left running one alone at the end."""
-    if os.environ.get("SWARMPY_USER_DEPENDENT"):
-        deselect_user_independent(config, items)
     if config.getoption("dist", "no") != "no" or hasattr(config, "workerinput"):
         items.sort(key=lambda item: ("e2e" not in item.keywords, "slow" not in item.keywords))
     # Hypothesis draws examples from the constants of loaded modules. With all of them loaded, a property gets the same

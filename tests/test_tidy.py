@@ -21,7 +21,7 @@ GENERATED: Final = ("swarmpy/api/v1", "swarmpy/buildkit/api", "worker/containerd
 MAX_FUNCTION_LINES: Final = 60
 
 # The manager's packages that communicate only through the store.
-CONTROL_PLANE: Final = ("api", "orchestrator", "allocator", "scheduler", "dispatcher", "hooks")
+CONTROL_PLANE: Final = ("api", "allocator", "scheduler", "dispatcher", "hooks")
 
 # The packages in each top-level directory, from the top down. A package imports only those on lower lines.
 LAYERS: Final = {
@@ -43,8 +43,9 @@ LAYERS: Final = {
         ("autoscaler",),
         ("analysis", "stats"),
         (*CONTROL_PLANE, "leadership", "recovery"),
-        ("backups", "deploys"),
-        ("access", "images", "mesh", "transfers", "upgrades"),
+        ("deploys",),
+        ("backups",),
+        ("access", "images", "mesh", "orchestrator", "transfers", "upgrades"),
         ("ping", "reboots"),
         ("node_calls",),
         ("alerts",),
@@ -53,7 +54,7 @@ LAYERS: Final = {
         ("raft", "store"),
     ),
     "worker": (
-        ("membership", "access", "backup", "upgrade"),
+        ("membership", "access", "adoption", "backup", "upgrade"),
         ("holder", "reserve", "standalone", "session"),
         ("task",),
         ("executor",),
@@ -68,8 +69,11 @@ LAYERS: Final = {
 PURE: Final = (
     "swarmpy/model",
     "swarmpy/cli/rollout/notices.py",
-    "swarmpy/cli/rollout/ports.py",
     "swarmpy/cli/rollout/status.py",
+    "swarmpy/cli/stack/adoption/bind_data.py",
+    "swarmpy/cli/stack/adoption/plan.py",
+    "swarmpy/cli/stack/adoption/served.py",
+    "swarmpy/cli/stack/adoption/start.py",
     "swarmpy/client/early_exits.py",
     "swarmpy/dashboard/ansi.py",
     "swarmpy/dashboard/charts.py",
@@ -115,6 +119,7 @@ PURE: Final = (
     "manager/alerts/routing.py",
     "manager/alerts/shortages.py",
     "manager/alerts/tokens.py",
+    "manager/alerts/unsaved_files.py",
     "manager/api/ready_events.py",
     "manager/api/rename_checks.py",
     "manager/analysis/comparison.py",
@@ -128,7 +133,17 @@ PURE: Final = (
     "manager/backups/lost_data.py",
     "manager/backups/plan.py",
     "manager/backups/restores.py",
+    "manager/api/stack_restores.py",
+    "manager/deploys/applying.py",
+    "manager/deploys/backing_up.py",
+    "manager/deploys/data_users.py",
+    "manager/deploys/refusals.py",
+    "manager/deploys/restoring.py",
     "manager/deploys/results.py",
+    "manager/deploys/steps.py",
+    "manager/deploys/undoing.py",
+    "manager/alerts/deploys.py",
+    "manager/policy/undo.py",
     "manager/hooks/jobs.py",
     "manager/api/command_runs.py",
     "manager/reboots/drain_impact.py",
@@ -174,6 +189,8 @@ PURE: Final = (
     "manager/orchestrator/violations.py",
     "manager/orchestrator/history.py",
     "manager/orchestrator/phase.py",
+    "manager/orchestrator/judge.py",
+    "manager/orchestrator/symptoms.py",
     "manager/orchestrator/planner.py",
     "manager/orchestrator/rollout.py",
     "manager/orchestrator/service_context.py",

@@ -10,9 +10,13 @@ import tempfile
 import time
 from pathlib import Path
 
+from scripts.apps.adoptions import AdoptionSuite
 from scripts.apps.comparison import SIDES, Comparison, require_machine
+from scripts.apps.deploy_cases import CASES
+from scripts.apps.deploys import DeploySuite
 from scripts.apps.events import EVENTS, FIRST_DEPLOY
 from scripts.apps.projects import PROJECTS
+from scripts.apps.updates import UpdateSuite
 from scripts.cluster import ROOT
 from scripts.cluster.release import export_sources
 from scripts.cluster.sandbox import isolated_run
@@ -20,41 +24,53 @@ from scripts.trial.__main__ import EXIT_INTERRUPTED
 
 
 def main() -> int:
-    """Run the comparison. Return 0 only if all selected projects have passed all selected events."""
+    """Run one part. Return 0 only if all selected projects have passed all selected events or cases."""
     args = _parse_args()
-    require_machine()
+    require_machine(*{"deploys": ["haproxy"], "updates": ["restic"]}.get(args.part, []))
     output = ROOT / "build" / "apps" / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
     output.mkdir(parents=True)
     print(f"The commands and logs go to {output}.", flush=True)
-    projects = [one for one in PROJECTS if one.name in args.projects or not (args.projects or args.keep)]
-    events = [one for one in EVENTS if one.name in args.events or not args.events]
-    comparison = Comparison(output, projects, events, sides=args.sides, keep=args.keep)
+    part = _select(args, output)
     started_s, status = time.monotonic(), 0
     try:
         with isolated_run():
             if args.commit:
-                comparison.sources = Path(tempfile.mkdtemp())
-                export_sources(args.commit, comparison.sources, "swarmpy", "manager", "worker")
-            comparison.run()
+                part.sources = Path(tempfile.mkdtemp())
+                export_sources(args.commit, part.sources, "swarmpy", "manager", "worker")
+            part.run()
     except (KeyboardInterrupt, asyncio.CancelledError):
         status = EXIT_INTERRUPTED
     finally:
-        verdict = comparison.verdict()
+        verdict = part.verdict()
         report = "\n".join((verdict.table, "", *(f"- FAILED: {line}" for line in verdict.failures)))
         (output / "report.md").write_text(f"{report}\n")
         print(f"\n{report}\nIt took {(time.monotonic() - started_s) / 60:.1f} minutes; see {output}.")
     return status or int(bool(verdict.failures))
 
 
+def _select(args: argparse.Namespace, output: Path) -> AdoptionSuite | Comparison | DeploySuite | UpdateSuite:
+    if args.part == "updates":
+        return UpdateSuite(output)
+    if args.part == "deploys":
+        cases = [case for case in CASES if case.name in args.cases or case.project in args.projects]
+        return DeploySuite(output, cases if args.cases or args.projects else CASES)
+    projects = [one for one in PROJECTS if one.name in args.projects or not (args.projects or args.keep)]
+    if args.part == "adopt":
+        return AdoptionSuite(output, projects, has_trials=not args.projects)
+    events = [one for one in EVENTS if one.name in args.events or not args.events]
+    return Comparison(output, projects, events, sides=args.sides, keep=args.keep)
+
+
 def _parse_args() -> argparse.Namespace:
     projects = {project.name: project.summary for project in PROJECTS}
     events = {event.name: event.summary for event in (FIRST_DEPLOY, *EVENTS)}
+    cases = {case.name: case.kind.value for case in CASES}
     parser = argparse.ArgumentParser(
         prog="python -m scripts.apps",
         description="Take Compose projects of real programs through the same events under Docker Compose and swarmpy.",
         epilog="\n".join(
-            f"{title}:\n" + "".join(f"  {name:12}{summary}\n" for name, summary in listed.items())
-            for title, listed in (("projects", projects), ("events, in their order", events))
+            f"{title}:\n" + "".join(f"  {name:30}{summary}\n" for name, summary in listed.items())
+            for title, listed in (("projects", projects), ("events, in their order", events), ("cases", cases))
         ),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -69,11 +85,32 @@ def _parse_args() -> argparse.Namespace:
         choices=SIDES,
         help="default: swarmpy, and Compose unless its results are cached",
     )
+    parser.add_argument(
+        "--part",
+        choices=("adopt", "comparison", "deploys", "updates"),
+        default="comparison",
+        help="`deploys` runs the cases instead of the events: mistakes and good changes, under swarmpy only; "
+        "`updates` follows the guide's page on updating an application; `adopt` takes projects over from Compose",
+    )
+    parser.add_argument(
+        "--cases", nargs="*", default=(), choices=cases, metavar="CASE", help="default: all, or those of the projects"
+    )
     parser.add_argument("--commit", help="run the nodes and the client of this commit (default: the working tree)")
     parser.add_argument("--keep", action="store_true", help="then leave the servers and the registry running")
     args = parser.parse_args()
     if unknown := [name for name in args.projects if name not in projects]:
         parser.error(f"unknown project {unknown[0]!r}; choose from {', '.join(projects)}")
+    if args.part == "adopt" and (args.events or args.sides or args.keep):
+        parser.error("--part adopt takes only projects and --commit")
+    if args.part == "updates" and (args.projects or args.events or args.sides or args.keep):
+        parser.error("--part updates has a project of its own, and takes only --commit")
+    if args.part == "deploys":
+        if args.events or args.sides or args.keep:
+            parser.error("--events, --sides and --keep belong to the comparison; omit them, or omit --part")
+        if caseless := set(args.projects) - {case.project for case in CASES}:
+            parser.error(f"the project {min(caseless)!r} has no cases; --help lists them")
+    elif args.cases:
+        parser.error("--cases needs --part deploys")
     return args
 
 

@@ -30,9 +30,10 @@ _OTHER_PROGRAMS: Final = {
 }
 
 
-def require_machine() -> None:
-    """Exit with the remedies if the machine lacks something."""
-    missing = [remedies(unmet(*_NEEDS)), *(remedy for name, remedy in _OTHER_PROGRAMS.items() if not locate(name))]
+def require_machine(*needs: str) -> None:
+    """Exit with the remedies if the machine lacks something, including one of these further `needs`."""
+    missing = [remedies(unmet(*_NEEDS, *needs))]
+    missing += (remedy for name, remedy in _OTHER_PROGRAMS.items() if not locate(name))
     if any(missing):
         sys.exit(f"the applications cannot run here: {'; '.join(filter(None, missing))}")
 

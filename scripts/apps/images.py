@@ -139,6 +139,8 @@ _NEXT_POSTGRES: Final = Image(
     environment="PGDATA=/var/lib/postgresql/data",
     stop_signal="SIGINT",
 )
+MIGRATING_APP: Final = replace(_own("wiki", "postgres-app"), name="example/wiki")
+"""A third party's application. `updates.py` publishes its releases."""
 IMAGES: Final = (
     Image("debian", "latest 12", _BASE, "bash"),
     Image("python", "latest 3 3.11", _PYTHON, "python3", environment="PYTHONUNBUFFERED=1"),

@@ -17,6 +17,14 @@ from scripts.cluster import NodeLocation
 from scripts.trial.production import COMMAND_TIMEOUT_S, CommandError
 
 
+class ExitError(CommandError):
+    """A command has failed. `status` is its exit status, or None if it did not return in time."""
+
+    def __init__(self, message: str, status: int | None) -> None:
+        super().__init__(message)
+        self.status = status
+
+
 @dataclass(frozen=True)
 class Shell:
     """A machine's network namespace, an environment and a working directory. `transcript` records the commands."""
@@ -36,7 +44,7 @@ class Shell:
         """Run a command, and return its standard output and error. `quiet` omits it from the transcript.
 
         Raises:
-            CommandError: it failed, or did not return in time.
+            ExitError: it failed, or did not return in time.
         """
         if not quiet:
             self.note(f"$ {shlex.join(command)}")
@@ -53,9 +61,9 @@ class Shell:
             )
             try:
                 await asyncio.wait_for(process.communicate(stdin), timeout_s)
-                ending = f"exited with {process.returncode}"
+                own_status, ending = process.returncode, f"exited with {process.returncode}"
             except TimeoutError:
-                ending = f"did not return within {timeout_s:g} s"
+                own_status, ending = None, f"did not return within {timeout_s:g} s"
             finally:
                 if process.returncode is None:
                     os.killpg(process.pid, signal.SIGKILL)
@@ -65,7 +73,7 @@ class Shell:
         if not quiet:
             self.note(f"{ending}\n{output}")
         if status:
-            raise CommandError(f"{command[0]} {ending}: {' '.join(output.split())[-200:]}")
+            raise ExitError(f"{command[0]} {ending}: {' '.join(output.split())[-200:]}", own_status)
         return output
 
     def write_launcher(self, path: Path) -> None:

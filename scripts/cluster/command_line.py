@@ -18,6 +18,7 @@ CLI_BUG: Final = re.compile(
     r"^[^|\n]*(Traceback|Stack) \(most recent call last\)|swarmpy failed \(.*this is a bug", re.MULTILINE
 )
 """A stack trace, or the message that replaces one. After a `|`, the CLI only quotes a task's output."""
+_KEEPALIVE_LINE: Final = re.compile(r"^\[\d+ s\] .*\n", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -42,7 +43,12 @@ async def run(args: Sequence[str], environ: Mapping[str, str], *, stdin: bytes =
         await wait_readable(command.report.fileno())
         out, err = map(_read_output, descriptors[1:])
         reject_stack_traces(err)
-        return Output(command.wait(), out, err)
+        return Output(command.wait(), without_keepalives(out), err)
+
+
+def without_keepalives(output: str) -> str:
+    """Remove the lines that a command prints after a silence, since they depend on how busy the machine is."""
+    return _KEEPALIVE_LINE.sub("", output)
 
 
 def reject_stack_traces(output: str) -> None:

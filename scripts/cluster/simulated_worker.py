@@ -59,6 +59,9 @@ class FakeExecutor:
         self._running.add(assignment.id)
         return StartedProcess(next(self._pids), 1)
 
+    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+        return ()
+
     def stop_signal(self, assignment: Assignment) -> int:
         return signal_number(assignment.version.task.container.stop_signal)
 

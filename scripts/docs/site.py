@@ -88,11 +88,23 @@ def stage(root: Path, staging: Path) -> None:
             shutil.copyfile(root / path, copy)
 
 
+def write_config(root: Path) -> Path:
+    """Write a copy of mkdocs.yml to build/, and return its path.
+
+    Zensical deletes the directory .cache beside its configuration. The repository's own holds the image layers of
+    `make apps` and `make trial`, which take minutes to build.
+    """
+    config = root / "build" / "mkdocs.yml"
+    config.write_text(re.sub(r"(?m)^(docs_dir|site_dir): build/", r"\1: ", (root / "mkdocs.yml").read_text()))
+    return config
+
+
 def main() -> int:
     if STAGING.exists():
         shutil.rmtree(STAGING)
     stage(ROOT, STAGING)
-    build = subprocess.run([sys.executable, "-m", "zensical", "build", "--clean", "--strict"], cwd=ROOT, check=False)
+    command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict"]
+    build = subprocess.run(command, cwd=write_config(ROOT).parent, check=False)
     if build.returncode == 0:
         print("To read the manual, run: python3 -m http.server --bind 127.0.0.1 --directory build/site")
     return build.returncode

@@ -14,6 +14,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -21,11 +22,11 @@ from typing import Final
 from scripts.apps.comparison import SIDES, Comparison, require_machine
 from scripts.cluster import ROOT
 from scripts.cluster.sandbox import isolated_run
-from scripts.qualify import archives
+from scripts.qualify import archives, figures, published
 from scripts.qualify.benchmarks import missing_peers, run_benchmarks
 from scripts.qualify.hosts import InstalledHosts
 from scripts.qualify.rebuild import rebuild
-from scripts.qualify.report import Outcome, Report, events_outcome, soak_outcome
+from scripts.qualify.report import STAGES, Outcome, Report, events_outcome, soak_outcome
 from scripts.qualify.soak import soak
 from scripts.qualify.upgrade import upgrade
 from scripts.trial import images
@@ -37,15 +38,6 @@ from swarmpy.errors import SwarmError
 from swarmpy.provision.archive import ReleaseArchive
 from tests.support.installations import install_release
 
-STAGES: Final = {
-    "archive": "build the release archive of this commit; the next four stages imply it",
-    "upgrade": "deploy the production on the last release, and upgrade it under load",
-    "soak": "run random operations and faults on that cluster",
-    "events": "convert it to the mesh, and replace its managers under autolock, with power cuts",
-    "rebuild": "destroy all hosts, and rebuild the swarm with the guide's commands",
-    "apps": "compare real applications under Docker Compose and under the checkout",
-    "benchmarks": "compare the headline ratios with the recorded ones, and update docs/figures.md",
-}
 _CLUSTER_STAGES: Final = frozenset({"upgrade", "soak", "events", "rebuild"})
 _EVENTS: Final = [event for event in EVENTS if event.name in ("mesh-conversion", "replace-manager")]
 _PACKAGES: Final = {
@@ -76,6 +68,7 @@ def main() -> int:
             report.add_failure(str(error))
         finally:
             (output / "report.md").write_text(report.markdown())
+            published.record(published.run_of(report, time.time()))
             print(f"\n{report.markdown()}\nThe report, the commands and the logs are in {output}.")
     return status or int(bool(report.failures()))
 
@@ -170,7 +163,10 @@ def _machine(mode: int) -> Iterator[None]:
 
 
 def _describe_commit() -> str:
-    return _git("rev-parse", "HEAD") + (" with uncommitted changes" if _git("status", "--porcelain") else "")
+    """The results that earlier runs have recorded are no change, so stages can run one at a time on one commit."""
+    results = (f":(exclude){path.relative_to(ROOT)}" for path in (published.RUNS, figures.DATA, figures.PAGE))
+    changes = _git("status", "--porcelain", "--", ".", *results)
+    return _git("rev-parse", "HEAD") + (" with uncommitted changes" if changes else "")
 
 
 def _git(*args: str) -> str:

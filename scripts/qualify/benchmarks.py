@@ -1,4 +1,4 @@
-"""The benchmarks stage: runs the headline benchmarks beside their peers, and compares the ratios with the recorded."""
+"""The benchmarks stage: runs the headline benchmarks beside their peers, and compares with the last release."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ def run_benchmarks(output: Path) -> Outcome:
     (saved := output / "benchmarks.jsonl").write_text("".join(f"{line}\n" for line in lines))
     results = figures.parse_results(lines)
     failures += figures.regressions(benchmarks, results)
+    baselines = [figure.baseline for benchmark in benchmarks for figure in benchmark.figures]
+    headline = f"{sum(map(bool, baselines))} of {len(baselines)} ratios compared with the last release"
     if failures:
         accept = f"python -m scripts.qualify.figures {saved}"
-        return Outcome(f"Nothing was recorded. To accept these results nevertheless, run `{accept}`.", failures)
+        return Outcome(f"Nothing was recorded. To publish these results, run `{accept}`.", failures, headline)
     figures.record(results)
-    return Outcome(f"{figures.table(figures.read_benchmarks())}\nThese are now in docs/figures.md.")
+    return Outcome(f"{figures.table(figures.read_benchmarks())}\nThese are now in docs/figures.md.", headline=headline)

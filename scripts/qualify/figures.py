@@ -41,14 +41,23 @@ class Result(msgspec.Struct, frozen=True):
         return self.ours / self.peer if self.unit.endswith("/s") else self.peer / self.ours
 
 
-class Figure(msgspec.Struct, frozen=True):
-    """A row of the table. `name` is the one that its benchmark passes to `report`."""
+class Figure(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A row of the table. `name` is the one that its benchmark passes to `report`.
+
+    `recorded` was measured for `release`, and `previous` is the last result of the release before that.
+    """
 
     name: str
     label: str
     peer: str
     release: str = ""
     recorded: Result | None = None
+    previous: Result | None = None
+
+    @property
+    def baseline(self) -> Result | None:
+        """The last release's result. Runs of this release do not move it, or small falls would add up unnoticed."""
+        return self.previous if self.release == __version__ else self.recorded
 
 
 class Benchmark(msgspec.Struct, frozen=True):
@@ -69,14 +78,14 @@ def parse_results(lines: Iterable[str]) -> dict[str, Result]:
 
 
 def regressions(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> list[str]:
-    """Return a line for each figure that was not measured, or whose ratio has fallen too far."""
+    """Return a line for each figure that was not measured, or whose ratio is too far below the last release's."""
     found = []
     for benchmark in benchmarks:
         for figure in benchmark.figures:
             if (result := results.get(figure.name)) is None:
                 found.append(f"`{benchmark.command}` did not compare {figure.name} with {figure.peer}: see its output")
-            elif figure.recorded and result.ratio < figure.recorded.ratio * (1 - MAX_FALL):
-                found.append(f"{figure.name} fell from {figure.recorded.ratio:.2f} to {result.ratio:.2f}")
+            elif figure.baseline and result.ratio < figure.baseline.ratio * (1 - MAX_FALL):
+                found.append(f"{figure.name} fell from {figure.baseline.ratio:.2f} to {result.ratio:.2f}")
     return found
 
 
@@ -84,7 +93,9 @@ def with_results(benchmarks: Sequence[Benchmark], results: Mapping[str, Result])
     """Return the benchmarks with these results in place of the recorded ones."""
 
     def updated(figure: Figure) -> Figure:
-        return replace(figure, release=__version__, recorded=results[figure.name]) if figure.name in results else figure
+        if figure.name not in results:
+            return figure
+        return replace(figure, release=__version__, recorded=results[figure.name], previous=figure.baseline)
 
     return [replace(benchmark, figures=tuple(map(updated, benchmark.figures))) for benchmark in benchmarks]
 

@@ -63,7 +63,9 @@ async def rebuild(production: Production, hosts: InstalledHosts, archive: Releas
         f"The {len(guide)} commands of {PAGE} rebuilt the swarm on three empty servers in {taken_s:.0f} s. "
         f"The databases were checked for the {acknowledged:,} writes that they had acknowledged before the last backup."
     )
-    return Outcome(summary, failures)
+    if not acknowledged:
+        failures = [*failures, "too few samples: no write was acknowledged before the last backup"]
+    return Outcome(summary, failures, f"rebuilt in {taken_s:.0f} s, {acknowledged:,} writes checked")
 
 
 async def _create_uploaded_service(production: Production) -> None:

@@ -4,24 +4,37 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from scripts.qualify.soak.result import SoakResult
 from scripts.trial import accounting
 from scripts.trial.events import Event
 
+STAGES: Final = {
+    "archive": "build the release archive of this commit; the next four stages imply it",
+    "upgrade": "deploy the production on the last release, and upgrade it under load",
+    "soak": "run random operations and faults on that cluster",
+    "events": "convert it to the mesh, and replace its managers under autolock, with power cuts",
+    "rebuild": "destroy all hosts, and rebuild the swarm with the guide's commands",
+    "apps": "compare real applications under Docker Compose and under the checkout",
+    "benchmarks": "compare the headline ratios with the last release's, and update docs/figures.md",
+}
+
 
 @dataclass(frozen=True)
 class Outcome:
-    """The result of a stage: a summary in Markdown, and the rules that it broke."""
+    """The result of a stage: a summary in Markdown, the rules that it broke, and a line for the published table."""
 
     summary: str = ""
     failures: Sequence[str] = ()
+    headline: str = ""
 
 
 def events_outcome(events: Sequence[Event], results: Sequence[accounting.Result]) -> Outcome:
     failures = [f"{result.event}: {line}" for result in results for line in accounting.violations(result)]
     failures += [f"{event.name}: did not run" for event in events[len(results) :]]
-    return Outcome(accounting.table(results), failures)
+    failed, sent = sum(result.web.failed for result in results), sum(result.web.sent for result in results)
+    return Outcome(accounting.table(results), failures, f"{failed:,} of {sent:,} web requests failed")
 
 
 def soak_outcome(result: SoakResult) -> Outcome:
@@ -35,7 +48,11 @@ def soak_outcome(result: SoakResult) -> Outcome:
         f"- Of both, at the same time as another: {result.overlapping}",
         f"- Acknowledged writes checked: {result.writes:,}",
     )
-    return Outcome("\n".join(lines), [str(violation) for violation in result.violations])
+    headline = (
+        f"{result.minutes:.0f} minutes, {sum(result.operations.values())} operations, "
+        f"{sum(result.faults.values())} faults, {result.writes:,} writes checked"
+    )
+    return Outcome("\n".join(lines), [str(violation) for violation in result.violations], headline)
 
 
 @dataclass
@@ -58,9 +75,11 @@ class Report:
         stage = next((stage for stage in self.stages if stage not in self.outcomes), "cleanup")
         self.outcomes[stage] = Outcome(failures=[error])
 
+    def all_outcomes(self) -> dict[str, Outcome]:
+        return dict.fromkeys(self.stages, Outcome(failures=["did not finish"])) | self.outcomes
+
     def failures(self) -> list[str]:
-        outcomes = dict.fromkeys(self.stages, Outcome(failures=["did not finish"])) | self.outcomes
-        return [f"{stage}: {line}" for stage, outcome in outcomes.items() for line in outcome.failures]
+        return [f"{stage}: {line}" for stage, outcome in self.all_outcomes().items() for line in outcome.failures]
 
     def markdown(self) -> str:
         facts = {"Commit": self.commit, "Archive": self.archive, "Seed": self.seed, "Stages": ", ".join(self.stages)}

@@ -43,7 +43,8 @@ async def upgrade(
     level = (await production.control_host.client.cluster.get()).cluster.feature_level
     if level != features.LEVEL:
         failures.append(f"the swarm has feature level {level} instead of {features.LEVEL}")
-    return Outcome(f"From {old.manifest.version}, SHA-256 {old.sha256}.\n\n{outcome.summary}", failures)
+    summary = f"From {old.manifest.version}, SHA-256 {old.sha256}.\n\n{outcome.summary}"
+    return Outcome(summary, failures, f"from {old.manifest.version}; {outcome.headline}")
 
 
 async def _ready_tasks(production: Production) -> set[str]:

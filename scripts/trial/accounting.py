@@ -167,6 +167,8 @@ def violations(result: Result) -> list[str]:
         found.append(f"{result.lost} acknowledged writes were lost")
     if result.empty_starts:
         found.append(f"these tasks started without their data: {', '.join(result.empty_starts)}")
+    if result.keeps_serving and not result.web.sent:
+        found.append("too few samples: no request to the web application has ended")
     if result.keeps_serving and result.web.failed:
         found.append(f"{result.web.failed} requests to the web application failed")
     if result.rerouting and result.rerouting.failed:

@@ -12,7 +12,6 @@ _ENTER = 'unset SWARMPY_FORK_SERVER; ip link set lo up; mount --bind "$0" /etc/r
 """A fork server that is shared with the outer run would start the nodes outside the namespaces."""
 
 
-@pytest.mark.timeout(600)
 def test_dns_challenges_with_pebble_and_bind(tmp_path):
     (resolver := tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
     cases = (

@@ -15,6 +15,7 @@ import pytest
 from scripts.cluster import processes
 from swarmpy.model.backup_target import TargetAccess
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.restic.snapshots import MIN_KEPT
 from swarmpy.security.recovery_key import new_recovery_key, repository_access
 from swarmpy.worker.backup.save import MANY_INDEX_FILES
 from tests.e2e.test_volume_transfers import add_special_files, data_dir, describe
@@ -143,6 +144,39 @@ async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
         assert "backup: completed" in (await run(node, "events", "--since", "1", "--until", "0s")).out
         audit = (await run(node, "audit")).out
         assert re.search(r"Backups\.RunBackups .*shop_db.*Restores\.RestoreVolumes .*copy_b", audit, re.DOTALL)
+
+
+UPDATED_STACK = """
+services:
+  db:
+    image: "{image}"
+    command: [sh, -c, "trap 'exit 0' TERM; sleep 3600 & wait"]
+    volumes: ["db:/d"]
+    deploy: {{update_config: {{monitor: 1ms}}, rollback_config: {{monitor: 1ms}}}}
+    x-swarmpy:
+      backup: {{schedule: "@yearly", keep: 1ms, dump: cat /d/table, restore: [sh, -c, "cat > /d/table"]}}
+volumes: {{db: {{}}}}
+"""
+
+
+async def test_an_update_is_rolled_back_with_a_backup_that_would_have_expired(tmp_path):
+    async with OverlaySwarm(1) as swarm:
+        node, _ = swarm.manager, await deploy(swarm, tmp_path, UPDATED_STACK, volumes=1)
+        table, file = data_dir(node, "shop_db") / "table", tmp_path / "stack.yml"
+        table.write_text("as it was")
+        await run(node, "tag", IMAGE, "next:2")
+        file.write_text(UPDATED_STACK.format(image="next:2"))
+        updated = await run(node, "stack", "deploy", "--resolve-image", "never", "-c", str(file), "shop")
+        assert "Backed up volume shop_db" in updated.out
+        table.write_text("migrated")
+        for _ in range(MIN_KEPT):
+            await swarm.client.backups.wait(await swarm.client.backups.start("shop_db"))
+
+        returned = await run(node, "stack", "rollback", "--with-data", "shop", stdin=b"y\n")
+        assert "volume shop_db LOSES ALL WRITES since" in returned.out
+        (kept,) = set(re.findall(r"shop_db\.replaced-\w+", returned.out))
+        assert (table.read_text(), (data_dir(node, kept) / "table").read_text()) == ("as it was", "migrated")
+        assert (await swarm.client.services.get("shop_db")).service.spec.task.container.image == IMAGE
 
 
 async def test_a_pause_ends_when_it_is_too_long_or_canceled_or_the_worker_dies(tmp_path, monkeypatch):

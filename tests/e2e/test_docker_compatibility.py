@@ -20,7 +20,6 @@ pytestmark = [
     pytest.mark.e2e,
     pytest.mark.slow,
     pytest.mark.asyncio,
-    pytest.mark.timeout(600),
     pytest.mark.needs("dockerd"),
 ]
 DATA: Final = Path(__file__).parent.parent / "testdata" / "engine_api"

@@ -34,6 +34,7 @@ PAGES = (
     "secrets",
     "data",
     "backups",
+    "updating",
     "logs-and-alerts",
     "team",
     "maintenance",

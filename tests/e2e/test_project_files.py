@@ -6,8 +6,10 @@ import asyncio
 import json
 import os
 import random
+import re
 import shlex
 import subprocess
+import tarfile
 
 import pytest
 import pytest_asyncio
@@ -104,16 +106,17 @@ async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
         done = swarm.run_in(task, "sh", "-c", script)
         return done.stdout + done.stderr
 
-    assert "read-only: . (8 tracked files), ./key, ./empty and ./site (1 file)" in await run(deploy)
+    assert "B: . (8 tracked files), ./key, ./empty and ./site (1 file)" in await run(deploy)
     assert await in_task("cat /app/link /app/conf/key /etc/empty /tmp/*") == "accentprivatebuilt"
-    assert await in_task("stat -c '%u %a %s' /app/conf/key /app/big") == "1000 600 7\n0 644 1200000\n"
-    assert "Read-only file system" in await in_task("touch /app/new")
+    assert await in_task("stat -c '%u %a %s' /app/conf/key /app/big") == "1000 600 7\n1000 644 1200000\n"
+    assert "Read-only file system" in await in_task("touch /tmp/new")
+    assert await in_task("echo x >>/app/version && mkdir /app/logs && cat /app/version") == "1x\n"
     assert await in_task("touch /app/node_modules/new; test -e /app/ignored -o -e /app/.git || echo ok") == "ok\n"
     assert "Sent" not in await run(deploy)
     assert len(await swarm.client.services.history("shop_web")) == 1
 
     (files / "version").write_text("2")
-    assert "read-only: . (8 tracked files)\n" in await run(f"{deploy} --prune")
+    assert "B: . (8 tracked files)\n" in await run(f"{deploy} --prune")
     assert await in_task("cat /app/version") == "2"
     await run("stack rollback shop")
     assert await in_task("cat /app/version") == "1"
@@ -121,6 +124,74 @@ async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
 
     await run("stack rm shop")
     assert await swarm.client.secrets.list() == []
+
+
+async def test_data_outside_volumes_is_reported_and_kept_until_it_is_acknowledged(swarm, tmp_path):
+    script = "mkdir -p /srv logs; hostname >/srv/a.db; echo x >logs/x; echo secret >passwords; exec sleep 1000"
+    service = {"image": IMAGE, "network_mode": "none", "stop_signal": "SIGKILL", "command": ["sh", "-c", script]}
+    service |= {"working_dir": "/app", "volumes": [".:/app"], "deploy": {"update_config": {"monitor": "1ms"}}}
+    commit_all(write_files(tmp_path / "files", {"compose.yaml": json.dumps({"services": {"app": service}})}))
+    run = await laptop(swarm, tmp_path, "--role=admin")
+
+    async def issues():
+        return [one for one in await swarm.client.cluster.issues() if one.name == "notes_app"]
+
+    async def save(command):
+        """Wait until the issue advises this command, and run it as printed."""
+
+        async def advised():
+            return [line for one in await issues() for line in re.findall(f"`swarmpy ({command} .*?)`", one.fix)]
+
+        lines = await until(advised, what=f"the issue advises {command}")
+        for line in lines:
+            await run(line)
+        return [line.split()[-1] for line in lines]
+
+    await run(f"{DEPLOY} compose.yaml notes")
+    (task,) = await swarm.running("notes_app", 1)
+    hostname = swarm.run_in(task, "cat", "/etc/hostname").stdout
+    copies = [tmp_path / "files" / name for name in await save("service cp")]
+    assert [one.read_text() for one in copies] == [hostname, "secret\n"]
+
+    await run("stack rm notes")
+    await run(f"{DEPLOY} compose.yaml notes")
+    (volume,) = await save("volume export")
+    with tarfile.open(tmp_path / "files" / f"{volume}.tar") as archive:
+        saved = {one.name: archive.extractfile(one).read().decode() for one in archive if one.isfile()}
+    assert saved == {"./srv/a.db": hostname, "./app/passwords": "secret\n"}
+
+    assert "/srv/a.db is no longer reported" in await run("service acknowledge notes_app")
+    assert await issues() == []
+    await run("stack rm --volumes --yes notes")
+    assert [one for node in swarm.nodes for one in await node.client.volumes.list() if "notes" in one.name] == []
+
+
+async def test_a_database_survives_a_power_cut_and_moves_to_a_volume(swarm, tmp_path):
+    node, script = swarm.nodes[1], "mkdir -p /data; test -e /data/a.db || hostname >/data/a.db; exec sleep 1000"
+    service = {"image": IMAGE, "network_mode": "none", "stop_signal": "SIGKILL", "command": ["sh", "-c", script]}
+    placement = {"constraints": ["node.role==worker"]}
+    service["deploy"] = {"placement": placement, "update_config": {"monitor": "1ms"}}
+    stacks = {"a.yaml": {"services": {"app": service}}}
+    stacks["b.yaml"] = {"services": {"app": service | {"volumes": ["data:/data"]}}, "volumes": {"data": {}}}
+    write_files(tmp_path / "files", {name: json.dumps(stack) for name, stack in stacks.items()})
+    run = await laptop(swarm, tmp_path, "--role=admin")
+    await run(f"{DEPLOY} a.yaml book")
+    (task,) = await swarm.running("book_app", 1)
+    written = await until(lambda: swarm.run_in(task, "cat", "/data/a.db").stdout, what="the task has written")
+
+    node.power_off()
+    node.start()
+    await node.ready()
+
+    async def is_reported():
+        return any(f"book_app_rescued-{task.id}" in one.fix for one in await swarm.client.cluster.issues())
+
+    await until(is_reported, what="the issue names the kept files")
+    await run(f"{DEPLOY} b.yaml book")
+    await run(f"volume export --node {task.node_id} -o a.tar book_app_rescued-{task.id}")
+    await run("volume import --yes book_data a.tar")
+    (task,) = await swarm.running("book_app", 1)
+    assert swarm.run_in(task, "cat", "/data/a.db").stdout == written
 
 
 async def test_the_nodes_are_asked_for_paths(swarm, tmp_path):

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from subprocess import PIPE
 
 import grpc
+import msgspec
 import pytest
 import pytest_asyncio
 from google.protobuf.message_factory import GetMessageClass
@@ -82,9 +83,9 @@ CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
-    "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages ListDeploys ListOperations",
+    "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages ListDeploys WaitDeploy ListOperations",
     OPERATOR: "Unmute PingNodes CancelOperation",
-    DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal GetDeployTicket EndDeploy",
+    DEPLOYER: "CommitUpload RemoveSwarmImage ForceRenewal GetDeployTicket StageDeploy CommitDeploy EndDeploy",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""
 OBJECT_CALLS = {
@@ -92,6 +93,8 @@ OBJECT_CALLS = {
     "GetServiceHistory": (VIEWER, by_ref("web")),
     "ExplainService": (VIEWER, by_ref("web")),
     "LocatePaths": (DEPLOYER, lambda t: {"stack": t.stack, "paths": ["/srv"]}),
+    "GetAdoption": (DEPLOYER, lambda t: {"stack": t.stack}),
+    "SurveyNodes": (DEPLOYER, lambda t: {"data": msgspec.msgpack.encode({"stack": t.stack})}),
     "GetTask": (VIEWER, lambda t: {"ref": t.task_id}),
     "GetNetwork": (VIEWER, by_ref("data")),
     "GetConfig": (VIEWER, by_ref("data")),
@@ -286,7 +289,8 @@ async def test_calls_on_objects(team):
                 if role in (ADMIN, None) and stack != HIDDEN:
                     continue  # all stacks are alike to them
                 role_on_stack = role if role in (ADMIN, None) else {OWN: role, VIEWED: VIEWER}.get(stack)
-                names_no_object = name.startswith(("Create", "Begin", "LocatePaths", "RollbackStack", "CheckSpec"))
+                by_stack = ("LocatePaths", "GetAdoption", "SurveyNodes", "RollbackStack", "CheckSpec")
+                names_no_object = name.startswith(("Create", "Begin", *by_stack))
                 is_hidden = role_on_stack is None and has_role(role, needed) and not names_no_object
                 expected = "allowed" if has_role(role_on_stack, needed) else "hidden" if is_hidden else "denied"
                 error = await team.call(token, method, fields(target))

@@ -3,16 +3,19 @@
 import asyncio
 import collections
 import contextlib
+import time
 
 import aiohttp
 import msgspec
 import pytest
 import pytest_asyncio
 
+from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import EndpointSpec, UpdateConfig
-from swarmpy.model.states import Availability, UpdateOrder
+from swarmpy.model.states import Availability, FailureAction, UpdateOrder, UpdateState
+from swarmpy.worker.edge.config import WAIT_FOR_TASK_S
 from tests.support.edge import self_signed, trusting
 from tests.support.swarm import TARGET, Swarm, is_listening, whoami_spec, with_env
 
@@ -86,6 +89,54 @@ async def load(swarm):
         yield
         stop.set()
     assert set(outcomes) == {200}, outcomes
+
+
+async def test_requests_wait_through_a_bad_stop_first_update_and_its_rollback(swarm):
+    published, replace = 8090, msgspec.structs.replace
+    update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=0.1)
+    good = replace(
+        whoami_spec("wiki", published, replicas=1, http=True, update=update),
+        routes=(RouteSpec(host="wiki.test", port=TARGET, tls=TlsMode.OFF),),
+        release=ReleasePolicy(deadline_s=WAIT_FOR_TASK_S + 4),
+        rollback=UpdateConfig(monitor_s=0.1, failure_action=FailureAction.CONTINUE),
+    )
+    never_listens = replace(good.task, container=replace(good.task.container, command=("sleep", "600")))
+    urls = [f"http://{node.address}:{port}/" for node in swarm.nodes for port in (HTTP_PORT, published)]
+    outcomes, durations_s, stop = collections.Counter(), collections.defaultdict(list), asyncio.Event()
+
+    async def get(url):
+        try:
+            async with aiohttp.request("GET", url, headers={"Host": "wiki.test"}) as response:
+                return response.status
+        except aiohttp.ClientError as error:
+            return repr(error)
+
+    async def client(url):
+        while not stop.is_set():
+            started_s = time.monotonic()
+            outcomes[await get(url)] += 1
+            durations_s[url].append(time.monotonic() - started_s)
+            await asyncio.sleep(0.1)
+
+    async def is_served():
+        return {await get(url) for url in urls} == {200}
+
+    async def is_rolled_back():
+        return (await swarm.client.services.get("wiki")).service.update_status.state is UpdateState.ROLLBACK_COMPLETED
+
+    await swarm.create(good)
+    try:
+        await swarm.until(is_served, what="all nodes serve the route and the port", deadline_s=60)
+        async with asyncio.TaskGroup() as group:
+            for url in urls:
+                group.create_task(client(url))
+            await swarm.client.services.modify("wiki", lambda spec: replace(spec, task=never_listens))
+            await swarm.until(is_rolled_back, what="the update is rolled back", deadline_s=90)
+            stop.set()
+    finally:
+        await swarm.client.services.remove("wiki")
+    assert set(outcomes) == {200}, outcomes
+    assert all(max(durations_s[url]) > WAIT_FOR_TASK_S for url in urls)
 
 
 async def test_no_request_fails_during_an_update_a_scale_down_and_a_drain(swarm):

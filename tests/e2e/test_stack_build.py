@@ -23,6 +23,7 @@ from scripts.bench.dockers import DockerDaemon
 from scripts.cluster.node import NodeLocation
 from scripts.cluster.polling import until
 from swarmpy.clock import SystemClock
+from swarmpy.model.update_defaults import DATABASE_LABEL
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.builders import commit_all, isolated_buildah
 from tests.support.docker_cli import DOCKER, config_directory
@@ -64,6 +65,7 @@ RUN --mount=type=secret,id=key --mount=source=sh,target=relative [ -s relative ]
     echo "$GREETING $(cat /run/secrets/key)" > /greeting
 COPY --from=assets logo /
 COPY src /src
+ENV PG_VERSION=17.0
 CMD ["sh", "-c", "sleep 1000"]
 
 FROM app
@@ -141,6 +143,9 @@ async def test_buildah_builds_a_stack(swarm, project, tmp_path):
         run = shell(swarm, project, environ)
         await check_the_cycle_of_changes(swarm, project, run, "wiki")
         await check_what_changes_no_service(swarm, project, run, "wiki")
+        (project / "changed.yaml").write_text("services: {web: {environment: [A=1]}}")
+        await run("stack deploy -d -c ./compose.yaml -c ./changed.yaml wiki")
+        assert (await swarm.client.services.get("wiki_web")).service.spec.labels[DATABASE_LABEL] == "PG_VERSION=17.0"
         listing = ("buildah", "containers", "--quiet")
         assert await asyncio.to_thread(subprocess.check_output, listing, env={**os.environ, **environ}) == b""
 

@@ -43,8 +43,7 @@ async def test_a_worker_gets_a_release_only_after_its_migration(swarm, tmp_path)
     assert (await deploy(swarm, "s", services("1"))).status == 0
     failed = await deploy(swarm, "s", services("bad"), "--detach")
     assert failed.status == 1
-    assert "  Updated: s_cache\n  Rolled back: s_web\n  Not deployed: s_worker\n" in failed.err
-    await swarm.manager.cli("stack", "rollback", "s")
+    assert "was undone:\n  Rolled back: s_cache, s_web\n  Not deployed: s_worker\n" in failed.err
     assert all("V=1" in one.service.spec.task.container.env for one in await swarm.client.services.list())
     assert (await deploy(swarm, "s", services("2"))).status == 0
     assert {path.name for path in tmp_path.iterdir()} == {"1", "2"}
@@ -67,3 +66,27 @@ async def test_no_request_fails_while_a_route_moves_or_its_service_is_renamed(sw
         assert (await deploy(swarm, "r", service("a") | service("b", route))).status == 0
         assert (await deploy(swarm, "r", service("c", route), "--prune")).status == 0
     assert (load.outcome.failures, "c" in load.outcome.versions) == ([], True)
+
+
+async def test_the_managers_finish_or_undo_a_deploy_that_its_client_has_left(swarm):
+    def services(version, worker="exec sleep 1000"):
+        deploy = {**FAST, "update_config": {"monitor": "2s", "failure_action": "rollback"}}
+        common = {"environment": {"V": version, "PATH": "/usr/bin:/bin"}, "deploy": deploy}
+        healthy = {"web": {"condition": "service_healthy"}}
+        return {
+            "web": {**common, "command": "sleep 1000"},
+            "worker": {**common, "command": ["sh", "-c", worker], "depends_on": healthy},
+        }
+
+    async def versions():
+        specs = (one.service.spec for one in await swarm.client.services.list() if one.service.stack == "u")
+        return [entry for spec in specs for entry in spec.task.container.env if entry.startswith("V=")]
+
+    left = await deploy(swarm, "u", services("1"), "--detach")
+    assert left.status == 0 and "swarmpy stack wait u" in left.err
+    await swarm.manager.cli("stack", "wait", "u")
+    assert await versions() == ["V=1", "V=1"]
+    failed = await deploy(swarm, "u", services("2", "exit 3"))
+    assert failed.status == 1 and "was undone:\n  Rolled back: u_web, u_worker" in failed.err
+    assert await versions() == ["V=1", "V=1"]
+    assert (await swarm.manager.cli("stack", "wait", "u", check=False)).status == 1

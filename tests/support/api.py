@@ -129,7 +129,13 @@ def control_servicer(
     status = RaftStatusReporter(store, node_id, no_logs, {})
     parts = (no_logs, JOIN_ADDRESS, status, reason_manager_is_needed, unavailable, unavailable)
     return ControlServicer(
-        api_store, clock, random_bytes, *parts, lambda: find_issues(store.view(), {}, clock.now()).issues, **options
+        api_store,
+        clock,
+        random_bytes,
+        *parts,
+        lambda: find_issues(store.view(), {}, clock.now()).issues,
+        dict,
+        **options,
     )
 
 

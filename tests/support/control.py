@@ -75,6 +75,9 @@ class FakeCluster:
         self.calls: list[tuple[str, Any]] = []
         self.digests: dict[str, str] = {}
         self.unresolved: set[str] = set()
+        self.manifests: dict[str, dict[str, str]] = {}
+        self.data_images: dict[str, str] = {}
+        self.lookups: list[str] = []
         self.image_volumes: dict[str, list[str]] = {}
         self.names: dict[str, list[str]] = {}  # the records of the tasks' name server
         self.failures: list[SwarmError] = []

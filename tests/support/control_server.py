@@ -122,6 +122,7 @@ class _Images(ImagesServicer):
 
     def Resolve(self, request: Any, context: Any) -> Any:
         reference = request.reference
+        self._cluster.lookups.append(reference)
         if reference in self._cluster.unresolved:
             raise SwarmError(Code.UNAVAILABLE, "the registry is not responding", retryable=False)
         digest = self._cluster.digests.get(reference) or f"sha256:{sha256(reference.encode()).hexdigest()}"
@@ -132,6 +133,7 @@ class _Images(ImagesServicer):
             size_bytes=405,
             platforms=["linux/amd64", "linux/arm/v7"] if request.platforms else [],
             volumes=self._cluster.image_volumes.get(reference.partition("@")[0], []) if request.volumes else [],
+            manifests=self._cluster.manifests.get(reference.partition("@")[2], {}) if request.manifests else {},
         )
 
     def Search(self, request: Any, context: Any) -> Any:
@@ -152,7 +154,8 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
         self._cluster = cluster
 
     def CheckSpec(self, request: Any, context: Any) -> Any:
-        return pb.CheckSpecResponse(service=request.service if request.HasField("service") else None)
+        service = request.service if request.HasField("service") else None
+        return pb.CheckSpecResponse(service=service, data_image=self._cluster.data_images.get(request.service.name, ""))
 
     def GetJoinTokens(self, request: Any, context: Any) -> Any:
         response = pb.GetJoinTokensResponse(addr="127.0.0.1:2377")

@@ -21,11 +21,14 @@ from swarmpy.worker.executor.container.apparmor import DefaultAppArmorProfile
 from swarmpy.worker.executor.container.chroot import ImageDirectory
 from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
+from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.teardown import ContainerTeardown
 from swarmpy.worker.executor.container.tree_copy import FileMetadata
+from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
+from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.executor.protocol import ExistingTaskProcess, TaskExitResult
@@ -137,12 +140,21 @@ class ExecutorHarness:
             outputs=self.outputs,
             cgroups=cgroups,
         )
+        self._create_executor(preparation, catalog, cgroups)
+
+    def _create_executor(self, preparation: ContainerPreparer, catalog: VolumeCatalog, cgroups: CgroupManager) -> None:
+        state = self.state
+        relief = FullDiskRelief(DiskReserve(str(state)), self.images, self.directories, tuple)
+        self.unsaved = UnsavedFileTracker(catalog, relief, self.directories, self.clock)
         self.executor = ContainerExecutor(
             client=self.containerd,
             images=self.images,
             preparer=preparation,
             teardown=self.ending,
-            relief=FullDiskRelief(DiskReserve(str(state)), self.images, self.directories, tuple),
+            relief=relief,
+            unsaved=self.unsaved,
+            image_volumes=ImageVolumes(catalog, self.rootfs, node_facts),
+            refiller=VolumeRefiller(catalog, self.containerd, self.rootfs, ForkServerClient(), node_facts),
             directories=self.directories,
             logs=self.logs,
             outputs=self.outputs,

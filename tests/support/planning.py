@@ -20,6 +20,7 @@ from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.planner import reconcile_slots
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker, tracker_for
 from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.orchestrator.symptoms import SymptomLog
 from swarmpy.manager.policy.served_ports import previously_served_ports
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.rows import TableRows
@@ -104,6 +105,7 @@ class PlannerHarness:
         self.now = now
         self._random = random_source()
         self.workers = FakeWorkers(lambda: self.tables, lambda: self.now, script)
+        self._symptoms = SymptomLog(0.0)
         self.progress: ServiceProgressTracker | None = None
 
     def fork(self) -> PlannerHarness:
@@ -180,6 +182,8 @@ class PlannerHarness:
     def decide(self, service_id: str = "web") -> tuple[ServiceChangePlan, float | None]:
         """Return what the orchestrator would write now, and the time of its next timer, if any."""
         service = self.service(service_id)
+        if self._symptoms.updated_at != service.updated_at:
+            self._symptoms = SymptomLog(service.updated_at)
         context = ServiceContext(
             service,
             node=lambda name: self.tables.get(NODES, name),
@@ -188,6 +192,8 @@ class PlannerHarness:
             nodes=lambda: self.tables.all(NODES),
             tasks=lambda: self.tasks(service_id),
             served_ports=lambda: previously_served_ports(self.tables, service),
+            slot_tasks=lambda place: slots.get(place, ()),
+            symptoms=self._symptoms,
         )
         slots = self.slots(service_id)
         progress = tracker_for(service, self.progress)

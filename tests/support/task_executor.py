@@ -72,6 +72,9 @@ class ScriptedExecutor:
         self._record_call("start", assignment.id)
         return StartedProcess(42, 1)
 
+    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+        return ()
+
     def stop_signal(self, assignment: Assignment) -> int:
         return signal_number(assignment.version.task.container.stop_signal)
 

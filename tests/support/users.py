@@ -15,6 +15,7 @@ import msgspec
 from scripts.cluster.credentials import connect_as
 from swarmpy.api.v1 import (
     access_pb2_grpc,
+    adoptions_pb2_grpc,
     control_pb2_grpc,
     deploys_pb2_grpc,
     events_pb2_grpc,
@@ -31,6 +32,8 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.api.adoptions import AdoptionsServicer
+from swarmpy.manager.api.deploy_writes import DeployWriter
 from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import LeaderForwarder
@@ -39,12 +42,17 @@ from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.users import AccessServicer
+from swarmpy.manager.deploys.loop import DeployTracker
 from swarmpy.manager.deploys.ordering import track_deploys
-from swarmpy.manager.store.tables import CLUSTERS
+from swarmpy.manager.store.tables import CLUSTERS, SERVICES
 from swarmpy.model import features
 from swarmpy.model.access import Grant, Role
+from swarmpy.model.adoption import NodeSurvey
 from swarmpy.model.cluster import Cluster, RootCA
+from swarmpy.model.service import UpdateStatus
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.states import UpdateState
+from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.security.x509 import new_root
@@ -71,7 +79,8 @@ def in_stack(stack, spec):
 class AccessHarness:
     """`admin` is the local admin's client. `on_read_barrier` is awaited when the manager catches up.
 
-    `node_paths` has the paths that exist on each node, or the error with which it responds, by its id.
+    `node_paths` has the paths that exist on each node, or the error with which it responds, by its id. `surveys`
+    has each node's response or error in the same way, and `queries` what they were asked.
     """
 
     def __init__(self, state_dir, store, stack):
@@ -80,7 +89,7 @@ class AccessHarness:
         self.issuer = FakeIssuer(self.clock)
         self.forwarder = LeaderForwarder(SimpleNamespace(is_leader=True), {}.__getitem__, SystemClock())
         self.on_read_barrier = partial(asyncio.sleep, 0)
-        self.node_paths = {}
+        self.node_paths, self.surveys, self.queries = {}, {}, []
         self._stack, self._tokens = stack, 0
         stack.push_async_callback(self.admin.aclose)
 
@@ -91,6 +100,12 @@ class AccessHarness:
         if isinstance(present := self.node_paths.get(node_id, ()), Exception):
             raise present
         return frozenset(paths) & frozenset(present)
+
+    async def survey(self, node_id, query):
+        self.queries.append(query)
+        if isinstance(found := self.surveys.get(node_id, NodeSurvey()), Exception):
+            raise found
+        return found
 
     def connect(self, text, scheme=TOKEN_SCHEME):
         client = connect_as(self.state_dir, scheme + text)
@@ -122,6 +137,8 @@ async def access_api():
         access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
         deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(guarded, clock, random_bytes), server)
         host_paths_pb2_grpc.add_HostPathsServicer_to_server(HostPathsServicer(harness.find_paths, guarded), server)
+        adoptions = AdoptionsServicer(guarded, store.view, harness.survey, lambda *_: None)
+        adoptions_pb2_grpc.add_AdoptionsServicer_to_server(adoptions, server)
         audit = AuditTrail(store, clock, lambda record: store.update(lambda tx: audit_log.append(tx, record)))
         sessions = SessionWriter(store, audit, harness.forwarder)
         logins = SsoLogins(store, clock, random_bytes, audit, harness.issuer, sessions)
@@ -131,4 +148,16 @@ async def access_api():
         server.add_insecure_port(f"unix:{sockets(state_dir).control}")
         await stack.enter_async_context(serving(server, 0))
         stack.callback(asyncio.create_task(events.run()).cancel)
+        stack.callback(
+            asyncio.create_task(DeployTracker(store, clock, DeployWriter(guarded, clock, random_bytes)).run()).cancel
+        )
         yield harness
+
+
+async def prove_good(api, name):
+    """Store what the orchestrator would after a good update, and let the deploy that waits for it continue."""
+    (service,) = api.store.view().find(SERVICES, "name", name)
+    verdict = VersionVerdict(service.spec_version, VerdictState.GOOD, updated_at=service.updated_at)
+    status = UpdateStatus(UpdateState.COMPLETED, service.updated_at, completed_at=api.clock.now())
+    await put(api.store, SERVICES, msgspec.structs.replace(service, verdict=verdict, update_status=status))
+    await api.clock.advance(1.0)

@@ -19,15 +19,55 @@ from scripts.qualify.soak.plan import HOSTS, Action, Step
 from scripts.trial import images
 from scripts.trial.events import host_of_shop_data
 from scripts.trial.production import COMMAND_TIMEOUT_S, SHOP_HOST, CommandError, Production, TrialError
+from swarmpy.client.call import DEFAULT_TIMEOUT_S
+from swarmpy.errors import SwarmError
+from swarmpy.model.deploys import DeployResult, StackDeploy
+from swarmpy.model.spec import ServiceSpec
 
 # Operations.
 
 
 async def deploy(production: Production, step: Step) -> None:
     """Deploy the other one of the two good releases."""
-    image = images.NEXT_RELEASE if production.release == images.FIRST_RELEASE else images.FIRST_RELEASE
+    image = _other_release(production)
     await production.deploy_shop(image)
     production.release = image
+
+
+async def killed_deploy(production: Production, step: Step) -> None:
+    """Kill a deploy's client after 1 to 13 s. The deploy must succeed without it, or have changed nothing."""
+    image, earlier = _other_release(production), await _last_ended_deploy(production)
+    before = await _shop_specs(production)
+    with contextlib.suppress(TimeoutError):  # the command gets SIGKILL
+        await asyncio.wait_for(production.deploy_shop(image), step.duration_s / 3)
+    await asyncio.sleep(DEFAULT_TIMEOUT_S)  # its last call may still take effect
+    latest = await _last_ended_deploy(production)
+    if latest.id == earlier.id or latest.is_staging:
+        if await _shop_specs(production) != before:
+            raise TrialError("a deploy that was killed before its commit has changed a service")
+        await production.deploy_shop(image)
+    elif latest.result is not DeployResult.SUCCEEDED:
+        raise CommandError(f"the deploy did not succeed without its client: {latest.message}")
+    production.release = image
+
+
+async def _shop_specs(production: Production) -> dict[str, ServiceSpec]:
+    services = (listed.service for listed in await production.control_host.client.services.list())
+    return {service.name: service.spec for service in services if service.stack == "shop"}
+
+
+async def _last_ended_deploy(production: Production) -> StackDeploy:
+    async def poll() -> StackDeploy | None:
+        with contextlib.suppress(SwarmError):  # another step may have taken the leader
+            latest, *_ = await production.control_host.client.deploys.list("shop")
+            return None if latest.is_active else latest
+        return None
+
+    return await until(poll, what="the leader has finished the deploy", deadline_s=COMMAND_TIMEOUT_S)
+
+
+def _other_release(production: Production) -> str:
+    return images.NEXT_RELEASE if production.release == images.FIRST_RELEASE else images.FIRST_RELEASE
 
 
 async def bad_migration(production: Production, step: Step) -> None:
@@ -177,6 +217,7 @@ _DATA: Final = frozenset({"data"})
 
 ACTIONS: Final = (
     Action("deploy", deploy, cards=2, changes=_WEB, min_duration_s=20.0),
+    Action("killed-deploy", killed_deploy, changes=_WEB),
     Action("bad-migration", bad_migration, changes=_WEB),
     Action("bad-update", bad_update, changes=_WEB),
     Action("backup", backup),

@@ -40,8 +40,8 @@ BUGS: Final = {
     ),
     "database-starts-first": Bug(
         "manager/orchestrator/slot.py",
-        "    if any(map(context.is_exclusive, older)):\n        return True",
-        "    if any(map(context.is_exclusive, older)):\n        return False",
+        "_leaves_stop_first(context, task) for task in older):\n        return True",
+        "_leaves_stop_first(context, task) for task in older):\n        return False",
         ("restart-database",),
         Check.TWO_WRITERS,
     ),

@@ -19,6 +19,7 @@ class Check(enum.StrEnum):
     GROWTH = "growth"
     RECURRENCE = "recurrence"
     OPERATION = "operation"
+    TOO_FEW_SAMPLES = "too-few-samples"
 
 
 @dataclass(frozen=True)

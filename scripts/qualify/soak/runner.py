@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from scripts.qualify.soak import plan, probes, verdict
+from scripts.qualify.soak import outages, plan, probes, verdict
 from scripts.qualify.soak.actions import ACTIONS
 from scripts.qualify.soak.periods import short_periods
 from scripts.qualify.soak.plan import Action, Round, Step
@@ -76,18 +76,18 @@ class _Soak:
         self._writes = 0
         self._samples: defaultdict[Gauge, list[int]] = defaultdict(list)
         self._reader = LineReader()
+        self._judged_until_s = self._start_s
 
     async def run_rounds(self, actions: Sequence[Action], minutes: float) -> None:
         production = self._production
         await production.wait_until_healthy()
-        self._start_s = since_s = time.time()
+        self._start_s = self._judged_until_s = time.time()
         for steps in plan.draw_rounds(self._seed, actions):
             self._round += 1
             production.control_host = self._hosts[plan.command_host(steps)]
             try:
-                await self._run_steps(steps)
-                await self._recover(steps, since_s)
-                since_s = time.time()
+                placement = await self._placement()
+                await self._recover(await self._run_steps(steps), placement)
                 await self._check_data()
                 await self._check_growth()
             finally:
@@ -95,23 +95,38 @@ class _Soak:
             self._print(f"checked {self._writes} writes; {len(self._violations)} violations so far")
             if time.time() > self._start_s + 60 * minutes:
                 break
+        not_run = {action.name for action in actions} - {action.name for action, _ in self._finished}
+        for message in verdict.missing_samples(self._samples, self._writes, time.time() - self._start_s, not_run):
+            self.report(Check.TOO_FEW_SAMPLES, message)
         others = [node for node in self._hosts.nodes if node is not production.data_host]
         production.control_host, production.spare_host = others
 
     # Steps.
 
-    async def _run_steps(self, steps: Round) -> None:
-        """Run a round's steps. An operation may fail while another step runs, but must succeed afterwards."""
+    async def _placement(self) -> outages.Placement:
+        production, index = self._production, self._hosts.nodes.index
+        web = [await production.host_of(task) for task in await production.ready_tasks("shop_web")]
+        return outages.Placement(index(production.data_host), set(map(index, web)))
+
+    async def _run_steps(self, steps: Round) -> list[tuple[Step, Period]]:
+        """Run a round's steps, and return when each ran.
+
+        An operation may fail while another step runs, but must succeed afterwards.
+        """
+        ran = []
         async with asyncio.TaskGroup() as group:
             attempts = [group.create_task(self._attempt(step)) for step in steps]
         for step, attempt in zip(steps, attempts, strict=True):
-            error = attempt.result()
+            error, period = attempt.result()
             if isinstance(error, _REPORTED_FAILURES) and len(steps) > 1:
                 error = await self._repeat(step)
+                period = Period(period.start_s, time.time())
             if error:
                 self.report(Check.OPERATION, f"{step.action.name}: {error}")
+            ran.append((step, period))
+        return ran
 
-    async def _attempt(self, step: Step) -> Exception | None:
+    async def _attempt(self, step: Step) -> tuple[Exception | None, Period]:
         await asyncio.sleep(step.delay_s)
         action, start_s, error = step.action, time.time(), None
         name = f"{action.name} of {self._hosts[step.host].name}" if action.is_fault else action.name
@@ -120,9 +135,9 @@ class _Soak:
             await action.run(self._production, step)
         except _FAILURES as failure:
             error = failure
-        self._finished.append((action, Period(start_s, time.time())))
+        self._finished.append((action, period := Period(start_s, time.time())))
         self._print(f"{name}, from +{step.delay_s:.0f} s for {time.time() - start_s:.0f} s: {error or 'done'}")
-        return error
+        return error, period
 
     async def _repeat(self, step: Step) -> Exception | None:
         deadline_s = time.time() + RECOVERY_S
@@ -140,16 +155,17 @@ class _Soak:
 
     # Recovery.
 
-    async def _recover(self, steps: Round, since_s: float) -> None:
-        """Wait for the health of the production, and judge the requests since `since_s`. Raise if it stays broken."""
+    async def _recover(self, steps: Sequence[tuple[Step, Period]], placement: outages.Placement) -> None:
+        """Wait for the health of the production, and judge the requests so far. Raise if it stays broken."""
         production, repaired_s = self._production, time.time()
         await self._wait_until_healthy()
-        if failed := verdict.failed_requests(production.operations(), steps, Period(since_s, time.time())):
-            errors = Counter(f"{each.client}: {each.error}" for each in failed)
-            first = time.strftime("%T", time.localtime(min(each.end_s for each in failed)))
-            self.report(Check.FAILED_REQUEST, f"{len(failed)} requests failed, from {first}: {dict(errors)}")
-        if await self._wait_out_symptoms(repaired_s):
+        judged = Period(self._judged_until_s, time.time())
+        for message in outages.excess_failures(production.operations(), steps, placement, judged):
+            self.report(Check.FAILED_REQUEST, message)
+        self._judged_until_s = judged.end_s
+        if await self._wait_out_symptoms(repaired_s, after_fault=any(step.action.is_fault for step, _ in steps)):
             await self._wait_until_healthy()
+            self._judged_until_s = time.time()  # a remedy may restart the database
         production.data_host = await host_of_shop_data(production)
 
     async def _wait_until_healthy(self) -> None:
@@ -161,10 +177,10 @@ class _Soak:
             await self._check_empty_starts()
             await self._production.wait_until_healthy(timeout_s=RECOVERY_S)
 
-    async def _wait_out_symptoms(self, repaired_s: float) -> bool:
+    async def _wait_out_symptoms(self, repaired_s: float, *, after_fault: bool) -> bool:
         """Wait until every symptom has ended or has been reported. Return whether a remedy was applied."""
         seen: dict[str, Symptom] = {}
-        while symptoms := [one for one in await self._symptoms() if one.key not in self._reported]:
+        while symptoms := [one for one in await self._symptoms(after_fault) if one.key not in self._reported]:
             for symptom in symptoms:
                 if symptom.key not in seen:
                     seen[symptom.key] = symptom
@@ -177,10 +193,10 @@ class _Soak:
             await asyncio.sleep(_POLL_INTERVAL_S)
         return any(symptom.remedy for symptom in seen.values())
 
-    async def _symptoms(self) -> list[Symptom]:
+    async def _symptoms(self, after_fault: bool) -> list[Symptom]:
         client, now_s = self._production.control_host.client, time.time()
         return [
-            *verdict.issue_symptoms(await client.cluster.issues()),
+            *verdict.issue_symptoms(await client.cluster.issues(), after_fault=after_fault),
             *verdict.stale_backups(await client.backups.list(), self._start_s, now_s),
             *verdict.expired_certificates(await asyncio.to_thread(probes.certificate_expiries, self._hosts), now_s),
             *verdict.expired_logs(probes.kept_logs(self._hosts), now_s),

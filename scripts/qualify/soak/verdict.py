@@ -1,22 +1,21 @@
 """The soak's pass criteria. Pure: `probes.py` makes the observations.
 
-Lost writes and empty starts are judged as in the trial. All time limits are sums of the product's own constants.
+Lost writes and empty starts are judged as in the trial, and failed requests in `outages.py`.
+All time limits are sums of the product's own constants.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from scripts.cluster.command_line import CLI_BUG
-from scripts.qualify.soak.periods import BACKUP_PERIOD_S, LOG_RETENTION_S
-from scripts.qualify.soak.plan import Round
+from scripts.qualify.soak.periods import ACME_LIFETIME_S, BACKUP_PERIOD_S, LOG_RETENTION_S
 from scripts.qualify.soak.result import Check
-from scripts.trial.accounting import WEB_CLIENTS, Period
-from scripts.trial.load.records import Operation
+from scripts.trial.accounting import Period
 from swarmpy.daemon.child import FAILED_RETRY_DELAY_S
 from swarmpy.manager.alerts.replicas import STABLE_AFTER_S, STARTUP_GRACE_S
 from swarmpy.manager.backups.plan import FIRST_RETRY_S
@@ -42,6 +41,10 @@ _LASTING: Final = frozenset({Condition.MESH_IN_USERSPACE})
 ALLOWED_GROWTH: Final = {"memory": 12 << 20, "descriptors": 8, "disk": 64 << 20, "nftables": 8}
 """By how much a resource may grow from one third of a soak to the next: about what one more task on a host takes."""
 MIN_SAMPLES: Final = 12
+MIN_RECURRENCE_S: Final = (
+    max(ACME_LIFETIME_S, 2 * BACKUP_PERIOD_S, LOG_RETENTION_S + archive.CHECK_INTERVAL_S) + RECOVERY_S
+)
+"""A shorter soak ends before a certificate, a backup or a kept log can be overdue."""
 VOLUMES: Final = ("shop_db", "shop_redis", *(f"pg_{name}-{slot}" for name in ("etcd", "pg") for slot in (1, 2, 3)))
 _TRACEBACK: Final = re.compile(r"Traceback \(most recent call last\)")
 _GRPC_AT_EXIT: Final = re.compile(
@@ -64,10 +67,11 @@ class Symptom:
     remedy: tuple[str, ...] = ()
 
 
-def issue_symptoms(issues: Iterable[ClusterIssue]) -> Iterator[Symptom]:
+def issue_symptoms(issues: Iterable[ClusterIssue], *, after_fault: bool) -> Iterator[Symptom]:
+    """Yield a symptom for each issue. Only a fault is a reason for a service to have crashed repeatedly."""
     for issue in issues:
         remedy: tuple[str, ...] = ()
-        if issue.condition == Condition.REPEATED_CRASHES:
+        if issue.condition == Condition.REPEATED_CRASHES and after_fault:
             remedy = ("service", "update", "--force", "--detach", issue.name)
         elif issue.condition == Condition.BACKUP_UNVERIFIED and issue.remedies:
             remedy = issue.remedies[0].command
@@ -96,14 +100,6 @@ def expired_logs(ended_s: Mapping[str, float], now_s: float) -> Iterator[Symptom
     for name, end_s in ended_s.items():
         if now_s > end_s + LOG_RETENTION_S + archive.CHECK_INTERVAL_S:
             yield Symptom(f"log/{name}", Check.RECURRENCE, f"the log {name} is kept after {now_s - end_s:.0f} s")
-
-
-def failed_requests(operations: Iterable[Operation], steps: Round, period: Period) -> list[Operation]:
-    """Return the web requests that have failed in a round although they must not. Uploads need no database."""
-    if any(step.action.is_fault for step in steps):
-        return []
-    clients = ("upload",) if any(step.action.stops_database for step in steps) else WEB_CLIENTS
-    return [each for each in operations if each.error and each.client in clients and period.overlap_s(each) >= 0]
 
 
 def shared_volumes(mounts: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
@@ -147,6 +143,24 @@ def steady_growth(gauge: Gauge, samples: Sequence[int]) -> tuple[int, int, int] 
     third = len(samples) // 3
     first, middle, last = min(samples[:third]), min(samples[third:-third]), min(samples[-third:])
     return (first, middle, last) if min(middle - first, last - middle) > ALLOWED_GROWTH[gauge.resource] else None
+
+
+def missing_samples(
+    samples: Mapping[Gauge, Sequence[int]], writes: int, duration_s: float, not_run: Collection[str]
+) -> Iterator[str]:
+    """Yield the checks that a soak has given no chance to fail. `not_run` are the actions that it never drew."""
+    counts = {
+        resource: max((len(series) for gauge, series in samples.items() if gauge.resource == resource), default=0)
+        for resource in ALLOWED_GROWTH
+    }
+    if short := {resource: count for resource, count in counts.items() if count < MIN_SAMPLES}:
+        yield f"{Check.GROWTH} needs {MIN_SAMPLES} samples of each resource, but has {short}"
+    if duration_s < MIN_RECURRENCE_S:
+        yield f"{Check.RECURRENCE} needs {MIN_RECURRENCE_S:.0f} s, but had {duration_s:.0f} s"
+    if not writes:
+        yield f"{Check.LOST_WRITE} had no acknowledged write to look for"
+    if not_run:
+        yield f"these steps never ran: {', '.join(sorted(not_run))}"
 
 
 def started_during_another(periods: Sequence[Period]) -> int:

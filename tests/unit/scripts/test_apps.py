@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
+from pathlib import Path
+
 import pytest
 
+from scripts.apps.deploy_cases import CASES, WEBSITES, Case, Kind, apply_edits
+from scripts.apps.deploy_verdict import Outcome, Request, judge_deploys
 from scripts.apps.deployment import Checks
 from scripts.apps.events import EVENTS
 from scripts.apps.images import DATA
@@ -68,3 +73,36 @@ def test_a_project_is_plain_compose_that_the_events_can_change(project: Project)
     assert "${TZ" in text
     assert not project.database or f"\n  {project.database}:\n" in text
     assert project.release.old in (project.source / project.release.file).read_text()
+
+
+@pytest.mark.parametrize("name", sorted({case.project for case in CASES}))
+def test_the_edits_of_a_case_apply_alone_and_after_the_earlier_good_ones(name: str, tmp_path: Path) -> None:
+    (project,) = (one for one in PROJECTS if one.name == name)
+    for keeps_good in (False, True):
+        directory = shutil.copytree(project.source, tmp_path / str(keeps_good))
+        apply_edits(directory, WEBSITES[name].setup("host") if name in WEBSITES else ())
+        for case in (one for one in CASES if one.project == name):
+            for path, text in apply_edits(directory, case.edits).items():
+                assert path.read_text() != text
+                if not (keeps_good and case.kind.is_good):
+                    path.write_text(text)
+
+
+@pytest.mark.parametrize(
+    ("kind", "outcome", "failure"),
+    [
+        (Kind.MISTAKE, Outcome(1, 200, requests=[Request(0, "500")]), ""),
+        (Kind.MISTAKE, Outcome(0), "exit status 0"),
+        (Kind.MISTAKE, Outcome(None, 300), "the command has not returned"),
+        (Kind.MISTAKE, Outcome(1, problems=["lost 1 of 2 keys"]), "lost 1 of 2 keys"),
+        (Kind.CERTAIN, Outcome(1, 91), "the command took over 90 s"),
+        (Kind.GOOD, Outcome(0, requests=[Request(61, "503"), Request(30)]), ""),
+        (Kind.GOOD, Outcome(0, requests=[Request(10, "503")]), "1 requests failed, the first with: 503"),
+        (Kind.DATABASE, Outcome(1), "exit status 1"),
+        (Kind.GOOD, None, "not run"),
+    ],
+)
+def test_a_deploy_is_judged_by_its_kind(kind: Kind, outcome: Outcome | None, failure: str) -> None:
+    verdict = judge_deploys([Case("blog", "edit", kind, ())], {"blog/edit": outcome} if outcome else {})
+    assert verdict.failures == ([f"blog/edit: {failure}"] if failure else [])
+    assert ("FAILED" in verdict.table) == bool(failure)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 
 import pytest
@@ -13,6 +14,7 @@ from swarmpy.registry.settings import KEYS as REGISTRY_KEYS
 from tests.support.pages import pages
 
 PAGES = [page.removeprefix("docs/") for page in pages() if page not in ("README.md", site.HOME)]
+REFERENCE_INDEX = "reference/index.md"
 
 
 @pytest.mark.parametrize("path", reference.PAGES)
@@ -21,15 +23,23 @@ def test_generated_page_is_current(path):
     assert is_current, f"{path} is out of date: run `make reference`"
 
 
-def test_home_page_links_to_every_page():
-    home = (site.ROOT / site.HOME).read_text()
-    assert [page for page in PAGES if f"]({page})" not in home] == []
+def listed_in(index):
+    """Return the headings and pages in an index's tables, in order, with paths relative to docs/."""
+    text = (site.ROOT / "docs" / index).read_text()
+    entries = re.findall(r"^(?:#{2,3} (.+)|\| \[.*?\]\((.*?)\))", text, re.MULTILINE)
+    return [heading or posixpath.normpath(posixpath.join(posixpath.dirname(index), page)) for heading, page in entries]
 
 
-def test_home_page_groups_the_pages_as_the_navigation_does():
-    home = re.findall(r"^(?:#{2,3} (.+)|\| \[.*?\]\((.*?)\))", (site.ROOT / site.HOME).read_text(), re.MULTILINE)
+def test_home_page_links_to_the_reference():
+    assert f"]({REFERENCE_INDEX})" in (site.ROOT / site.HOME).read_text()
+
+
+def test_indexes_list_and_group_the_pages_as_the_navigation_does():
     navigation = (site.ROOT / "mkdocs.yml").read_text().partition("  - Project:")[0]
-    assert home == re.findall(r"^ +- (?:(\w[\w ]*):|(\S+\.md))$", navigation, re.MULTILINE)
+    entries = [
+        group or page for group, page in re.findall(r"^ +- (?:(\w[\w ]*):|(\S+\.md))$", navigation, re.MULTILINE)
+    ]
+    assert entries == [*listed_in("index.md"), "Reference", REFERENCE_INDEX, *listed_in(REFERENCE_INDEX)]
 
 
 def test_navigation_lists_every_page():
@@ -50,6 +60,14 @@ def test_staging_follows_and_adjusts_links_that_leave_docs(tmp_path):
         "project/NEWS.md": "[a](../index.md) [b](../index.md#y) [c](stack.yaml)\n",
         "project/stack.yaml": "services: {}\n",
     }
+
+
+def test_generator_is_configured_inside_the_build_directory(tmp_path):
+    (tmp_path / "build").mkdir()
+    (tmp_path / "mkdocs.yml").write_text("docs_dir: build/manual\nsite_dir: build/site\n")
+    config = site.write_config(tmp_path)
+    assert config.parent == tmp_path / "build"
+    assert config.read_text() == "docs_dir: manual\nsite_dir: site\n"
 
 
 def test_list_content_is_indented_by_four_spaces_but_code_is_unchanged():

@@ -8,7 +8,7 @@ from tests.e2e.test_docs_commands import PAGES
 from tests.e2e.test_guide import PAGES as GUIDE_PAGES
 from tests.support.pages import blocks, commands, pages
 
-NOT_RUN = 154
+NOT_RUN = 165
 """Commands that no test types. Each has its reason above it; another one needs a good one, too."""
 
 PAGE = """
@@ -40,7 +40,7 @@ def test_every_page_with_commands_is_typed() -> None:
     typed = {page for page in pages() if any(not command.not_run for command in commands(page))}
     assert typed == {
         "README.md",
-        *(f"docs/guide/{page}.md" for page in (*GUIDE_PAGES, "ci")),
+        *(f"docs/guide/{page}.md" for page in (*GUIDE_PAGES, "from-compose", "ci")),
         *(f"docs/reference/{page}.md" for page in (*PAGES, "alerts", "recovery", "managers")),
     }
 

@@ -33,6 +33,13 @@ def test_a_ratio_may_fall_by_a_quarter(unit, ours, peer, expected):
     assert figures.regressions(benchmarks(Result(100, 100, unit)), results) == expected
 
 
+def test_small_falls_within_a_release_add_up():
+    recorded = benchmarks(Result(100, 100, "requests/s"))
+    for ours in (90, 80):
+        recorded = figures.with_results(recorded, {"rate": Result(ours, 100, "requests/s")})
+    assert figures.regressions(recorded, {"rate": Result(70, 100, "requests/s")}) == ["rate fell from 1.00 to 0.70"]
+
+
 @pytest.mark.parametrize("lines", [[], output(100, None, "s")], ids=["no-result", "no-peer"])
 def test_a_figure_that_was_not_compared_fails(lines):
     (failure,) = figures.regressions(benchmarks(None), figures.parse_results(lines))

@@ -7,31 +7,13 @@ import pytest
 from scripts.cluster import ROOT
 from scripts.qualify.soak import verdict
 from scripts.qualify.soak.actions import ACTIONS
-from scripts.qualify.soak.plan import Step
 from scripts.qualify.soak.planted import BUGS
 from scripts.qualify.soak.verdict import Gauge
-from scripts.trial.accounting import CLIENTS, Period
-from scripts.trial.load.records import Operation
+from scripts.trial.accounting import Period
 from swarmpy.model.backup import BackupPoint, BackupStatus
 from swarmpy.model.issues import ClusterIssue, Condition, Remedy
 
 BY_NAME = {action.name: action for action in ACTIONS}
-
-
-@pytest.mark.parametrize(
-    ("names", "clients"),
-    [
-        (["deploy"], ["page", "order", "upload"]),
-        (["bad-update", "drain"], ["page", "order", "upload"]),
-        (["deploy", "move"], ["upload"]),
-        (["deploy", "partition"], []),
-    ],
-)
-def test_requests_may_fail_only_for_a_fault_or_a_stopped_database(names, clients):
-    steps = tuple(Step(BY_NAME[name], host=1, duration_s=5) for name in names)
-    failed = [Operation(client, "k", 9, 11, "502") for client in CLIENTS]
-    others = [Operation("upload", "k", 12, 13), Operation("upload", "k", 8, 9, "502")]
-    assert [each.client for each in verdict.failed_requests([*failed, *others], steps, Period(10, 20))] == clients
 
 
 @pytest.mark.parametrize(
@@ -48,8 +30,26 @@ def test_requests_may_fail_only_for_a_fault_or_a_stopped_database(names, clients
 def test_issue_must_end_within_the_retry_times(condition, limit_s, remedy):
     remedies = (Remedy(("backup", "verify"), "try again"),)
     issue = ClusterIssue("key", "warning", "service", "id", "db", "summary", condition=condition, remedies=remedies)
-    (symptom,) = verdict.issue_symptoms([issue])
+    (symptom,) = verdict.issue_symptoms([issue], after_fault=True)
     assert (symptom.limit_s, symptom.remedy) == (limit_s, remedy)
+
+
+def test_crashes_are_not_cleared_after_a_round_without_a_fault():
+    issue = ClusterIssue("key", "warning", "service", "id", "db", "summary", condition=Condition.REPEATED_CRASHES)
+    (symptom,) = verdict.issue_symptoms([issue], after_fault=False)
+    assert not symptom.remedy
+
+
+def test_a_check_without_enough_samples_is_named():
+    samples = {Gauge(resource, "node1"): [1] * verdict.MIN_SAMPLES for resource in verdict.ALLOWED_GROWTH}
+    assert not list(verdict.missing_samples(samples, 1, 3600, ()))
+    samples[Gauge("memory", "node1")].pop()
+    assert list(verdict.missing_samples(samples, 0, 600, {"power-cut"})) == [
+        "growth needs 12 samples of each resource, but has {'memory': 11}",
+        "recurrence needs 784 s, but had 600 s",
+        "lost-write had no acknowledged write to look for",
+        "these steps never ran: power-cut",
+    ]
 
 
 def test_volume_that_misses_a_scheduled_backup_is_stale():

@@ -1,0 +1,205 @@
+"""The cases of `make apps PART=deploys`: mistakes and good changes, as edits of the projects' files."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+_COMPOSE_FILE: Final = "compose.yaml"
+
+
+class Kind(enum.Enum):
+    """What a case deploys, which decides its checks."""
+
+    MISTAKE = "mistake"
+    """The command fails, and the old version serves its data again without another one."""
+    IMAGE_ON_DATA = "image on data"
+    """A mistake in a ready-made image that starts on data. It may stay down until the old files are deployed."""
+    CERTAIN = "certain failure"
+    """A mistake that must also fail the command within a time limit."""
+    FIRST_VERSION = "first version"
+    """A certain failure in the project's first deploy, so there is no old version."""
+    GOOD = "good"
+    """Nothing is rolled back, and no request on the route fails."""
+    DATABASE = "good, database"
+    """A good deploy that restarts the database, without which the application itself responds with errors."""
+
+    @property
+    def is_good(self) -> bool:
+        return self in (Kind.GOOD, Kind.DATABASE)
+
+
+@dataclass(frozen=True)
+class Edit:
+    old: str
+    new: str
+    file: str = _COMPOSE_FILE
+
+
+@dataclass(frozen=True)
+class Case:
+    """A deploy. `release` is the release of the code that the project then serves, if that changes."""
+
+    project: str
+    change: str
+    kind: Kind
+    edits: Sequence[Edit]
+    release: int = 0
+
+    @property
+    def name(self) -> str:
+        return f"{self.project}/{self.change}"
+
+
+@dataclass(frozen=True)
+class Website:
+    """The route that a project gets before its first deploy, and other edits. `path` is requested during deploys."""
+
+    service: str
+    port: int
+    path: str
+    edits: Sequence[Edit] = ()
+
+    def setup(self, host: str) -> list[Edit]:
+        return [_add(self.service, f'x-swarmpy: {{routes: ["{host}:{self.port},tls=off"]}}'), *self.edits]
+
+
+def apply_edits(directory: Path, edits: Iterable[Edit]) -> dict[Path, str]:
+    """Edit files, and return their earlier contents. Raises ValueError unless each edit matches exactly once."""
+    originals: dict[Path, str] = {}
+    for edit in edits:
+        path = directory / edit.file
+        text = path.read_text()
+        if text.count(edit.old) != 1:
+            raise ValueError(f"{path} contains {edit.old!r} {text.count(edit.old)} times; make the edit match once")
+        originals.setdefault(path, text)
+        path.write_text(text.replace(edit.old, edit.new))
+    return originals
+
+
+def _add(service: str, setting: str) -> Edit:
+    return Edit(f"\n  {service}:\n", f"\n  {service}:\n    {setting}\n")
+
+
+def _before_start(command: str) -> Edit:
+    return Edit("exec gunicorn", f"{command}; exec gunicorn")
+
+
+_GUNICORN: Final = 'command: sh -c "exec gunicorn --bind=:8000 --timeout=120 app:app"'
+_SQLITE_VOLUME: Final = (
+    Edit("services:\n", "volumes:\n  notes:\nservices:\n"),
+    Edit("      TZ:", "      DATABASE: /data/notes.db\n      TZ:"),
+)
+_VARIABLE: Final = Edit("TZ:-UTC", "TZ:-Europe/Lisbon")
+_SHORT_DEADLINE: Final = Edit("{routes:", "{update: {deadline: 45s}, routes:")
+_URLS: Final = "app/notes/urls.py"
+_CHECK_HOSTS: Final = Edit(
+    "ROOT_URLCONF", 'MIDDLEWARE = ["django.middleware.common.CommonMiddleware"]\nROOT_URLCONF', "app/notes/settings.py"
+)
+"""Django applies ALLOWED_HOSTS only if something asks for the host, as this middleware of a new project does."""
+_PROMETHEUS: Final = "prometheus/prometheus.yml"
+
+WEBSITES: Final[Mapping[str, Website]] = {
+    "django": Website(
+        "web", 8000, "/", [Edit("urlpatterns = [", 'urlpatterns = [\n    path("", list_notes),', _URLS), _CHECK_HOSTS]
+    ),
+    "wordpress": Website("wordpress", 80, "/wp-login.php"),
+    "celery": Website("web", 8000, "/version", [_add("rabbitmq", 'ports: ["5672:5672"]')]),
+    "express": Website("app", 3000, "/version"),
+    "mongo": Website("api", 8000, "/notes"),
+    "prometheus": Website("prometheus", 9090, "/api/v1/labels"),
+    "node-red": Website("node-red", 1880, "/flows"),
+    "wiki": Website("app", 8000, "/notes", [_add("app", _GUNICORN)]),
+    "guestbook": Website(
+        "app", 8000, "/notes", [_add("app", _GUNICORN), _add("app", "volumes: [notes:/data]"), *_SQLITE_VOLUME]
+    ),
+    "flask": Website(
+        "app",
+        8000,
+        "/",
+        [
+            Edit('@app.get("/notes")', '@app.get("/")\n@app.get("/notes")', "app.py"),
+            Edit("- .:/app", "- .:/app\n      - notes:/data"),
+            *_SQLITE_VOLUME,
+        ],
+    ),
+}
+
+CASES: Final = (
+    Case("guestbook", "first-crash", Kind.FIRST_VERSION, [Edit("exec gunicorn", "exec gunicron")]),
+    Case("flask", "steady-500", Kind.CERTAIN, [Edit("FROM notes", "FROM note", "app.py")]),
+    Case("wiki", "wrong-port", Kind.CERTAIN, [Edit(":8000,tls", ":8080,tls")]),
+    Case("django", "view", Kind.MISTAKE, [Edit("objects.all()", "object.all()", _URLS)]),
+    Case("django", "allowed-hosts", Kind.MISTAKE, [Edit('["*"]', '["shop.test"]', "app/notes/settings.py")]),
+    Case("django", "migration", Kind.MISTAKE, [Edit("--run-syncdb", "--run-sync-db"), _VARIABLE]),
+    Case("django", "nginx-config", Kind.MISTAKE, [Edit("proxy_pass", "proxy_pas", "nginx.conf")]),
+    Case("wordpress", "database-host", Kind.MISTAKE, [Edit("DB_HOST: db", "DB_HOST: mysql")]),
+    Case("wordpress", "database-user", Kind.MISTAKE, [Edit("S_DB_USER: blog", "S_DB_USER: wordpress")]),
+    Case("wordpress", "mariadb-flag", Kind.MISTAKE, [_add("db", "command: --max-conections=200")]),
+    Case("celery", "worker-command", Kind.MISTAKE, [Edit("-A app.celery", "-A tasks.celery"), _VARIABLE]),
+    Case("express", "missing-module", Kind.MISTAKE, [Edit('require("fs")', 'require("fs-extra")', "server.js")]),
+    Case("mongo", "variable-name", Kind.MISTAKE, [Edit("MONGO_URL", "MONGODB_URL")]),
+    Case("pg-latest", "setting-name", Kind.MISTAKE, [_add("db", "command: postgres -c max_conections=200")]),
+    Case("pg-latest", "major-version", Kind.IMAGE_ON_DATA, [Edit("image: postgres", "image: postgres:16")]),
+    Case("redis", "flag", Kind.MISTAKE, [Edit("--appendonly yes", "--appendonly yes --max-memory 100mb")]),
+    Case("prometheus", "config-typo", Kind.MISTAKE, [Edit("static_configs", "static_config", _PROMETHEUS)]),
+    Case("prometheus", "config-path", Kind.MISTAKE, [Edit("prometheus.yml", "prometheus.yaml")]),
+    Case("mosquitto", "config-typo", Kind.MISTAKE, [Edit("persistence true", "persist true", "config/mosquitto.conf")]),
+    # A task that lacks the port which its image exposes may only be slow, so it has until the deadline.
+    Case(
+        "node-red",
+        "port-variable",
+        Kind.MISTAKE,
+        [Edit("      - TZ=", "      - PORT=8080\n      - TZ="), _SHORT_DEADLINE],
+    ),
+    Case("node-red", "entrypoint", Kind.MISTAKE, [_add("node-red", "entrypoint: /usr/src/start.sh")]),
+    Case("wiki", "database-path", Kind.MISTAKE, [Edit("/data/wiki.db", "/date/wiki.db")]),
+    Case("flask", "syntax-error", Kind.MISTAKE, [Edit("def list_notes():", "def list_notes()", "app.py")]),
+    Case("django", "code", Kind.GOOD, [Edit("release 1", "release 2", _URLS)], release=2),
+    Case(
+        "django",
+        "long-migration",
+        Kind.GOOD,
+        [Edit("command: python", 'command: sh -c "sleep 40; python'), Edit("syncdb", 'syncdb"'), _VARIABLE],
+    ),
+    Case("wordpress", "variable", Kind.GOOD, [_VARIABLE]),
+    Case("wordpress", "tag", Kind.GOOD, [Edit("wordpress:6", "wordpress:6.1")]),
+    Case(
+        "wordpress",
+        "slow-database",
+        Kind.DATABASE,
+        [
+            _add("db", 'command: sh -c "sleep 25; exec /entrypoint.sh mariadbd"'),
+            Edit("DB_HOST: db", "DB_HOST: db:3306"),
+        ],
+    ),
+    Case("celery", "variable", Kind.GOOD, [_VARIABLE]),
+    Case("celery", "rabbitmq-tag", Kind.GOOD, [Edit("rabbitmq:3", "rabbitmq:3.10")]),
+    Case("express", "code", Kind.GOOD, [Edit("release 1", "release 2", "server.js")], release=2),
+    Case("mongo", "variable", Kind.GOOD, [_VARIABLE]),
+    Case("pg-latest", "setting", Kind.GOOD, [_add("db", "command: postgres -c max_connections=200")]),
+    Case("redis", "setting", Kind.GOOD, [Edit("--appendonly yes", "--appendonly yes --maxmemory 100mb")]),
+    Case("prometheus", "config", Kind.GOOD, [Edit("job_name: prometheus", "job_name: self", _PROMETHEUS)]),
+    Case("prometheus", "tag", Kind.GOOD, [Edit(":latest", ":v2.42.0")]),
+    Case("node-red", "variable", Kind.GOOD, [_VARIABLE]),
+    Case("node-red", "tag", Kind.GOOD, [Edit(":latest", ":3.1")]),
+    Case("wiki", "exits-once", Kind.GOOD, [_before_start("if mkdir /data/migrated; then exit 1; fi")]),
+    Case(
+        "wiki",
+        "slow-health-check",
+        Kind.GOOD,
+        [
+            _before_start("sleep 20"),
+            _add("app", "healthcheck: {test: curl -f localhost:8000/notes, interval: 5s, start_period: 60s}"),
+        ],
+    ),
+    Case("flask", "code", Kind.GOOD, [Edit("FROM notes", "FROM notes ORDER BY text", "app.py")]),
+    Case(
+        "flask", "slow-start", Kind.GOOD, [Edit("import os\n", "import os\nimport time\n\ntime.sleep(20)\n", "app.py")]
+    ),
+    Case("guestbook", "very-slow-start", Kind.GOOD, [_before_start("sleep 100")]),
+)
+"""A project's cases run in this order. A mistake is then taken back, while a good change stays."""

@@ -1,0 +1,251 @@
+"""Deploys mistakes and good changes under swarmpy. The projects run at the same time, each with its cases in order."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import signal
+import time
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from scripts.apps.deploy_cases import CASES, WEBSITES, Case, Kind, apply_edits
+from scripts.apps.deploy_verdict import WAIT_LIMIT_S, Outcome, Request, find_problems, judge_deploys
+from scripts.apps.deployment import Deployment
+from scripts.apps.engines import Container, running_swarmpy
+from scripts.apps.machines import new_site
+from scripts.apps.projects import PROJECTS
+from scripts.apps.shell import ExitError
+from scripts.apps.verdict import Verdict
+from scripts.bench.dockers import DockerError
+from scripts.cluster import ROOT
+from scripts.trial.production import CommandError
+
+_MAX_FIRST_DEPLOYS: Final = 6
+_POLL_INTERVAL_S: Final = 2.0
+_REQUEST_INTERVAL_S: Final = 0.5
+_SETTLE_TIMEOUT_S: Final = 90.0
+_FIRST_START_TIMEOUT_S: Final = 180.0
+_FAILURES: Final = (CommandError, DockerError)
+
+
+@dataclass
+class DeploySuite:
+    """Run it inside `isolated_run`.
+
+    Args:
+        output: gets a directory with the transcripts and logs.
+        sources: the source tree of the swarmpy under test.
+    """
+
+    output: Path
+    cases: Sequence[Case] = CASES
+    sources: Path = ROOT
+    _outcomes: dict[str, Outcome] = field(default_factory=dict, init=False)
+
+    def run(self) -> None:
+        asyncio.run(self._run())
+
+    def verdict(self) -> Verdict:
+        """Judge what has run so far."""
+        return judge_deploys(self.cases, self._outcomes)
+
+    async def _run(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine runs in a task"
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        with new_site(self.output / "swarmpy") as site:
+            async with running_swarmpy(site, self.sources) as engine:
+                stacks = {
+                    _Stack(Deployment(project, engine)): cases
+                    for project in PROJECTS
+                    if (cases := [case for case in self.cases if case.project == project.name])
+                }
+                for stack in stacks:
+                    await stack.check_out()
+                # No case is timed while the first deploys unpack their images.
+                limit = asyncio.Semaphore(_MAX_FIRST_DEPLOYS)
+                async with asyncio.TaskGroup() as group:
+                    for stack, cases in stacks.items():
+                        group.create_task(self._prepare(stack, cases[0], limit))
+                async with asyncio.TaskGroup() as group:
+                    for stack, cases in stacks.items():
+                        group.create_task(self._run_cases(stack, cases))
+
+    async def _prepare(self, stack: _Stack, first: Case, limit: asyncio.Semaphore) -> None:
+        if first.kind is not Kind.FIRST_VERSION:
+            async with limit:
+                with contextlib.suppress(*_FAILURES):  # the first case tries again, and reports the error
+                    await stack.start_over()
+
+    async def _run_cases(self, stack: _Stack, cases: Sequence[Case]) -> None:
+        for case in cases:
+            outcome = Outcome()
+            try:
+                await stack.run(case, outcome)
+            except _FAILURES as error:
+                outcome.problems.append(str(error))
+            self._outcomes[case.name] = outcome
+            problems = find_problems(case, outcome)
+            print(f"{case.name}: {outcome.command_s:.0f} s, {'; '.join(problems) or 'ok'}", flush=True)
+            if problems:
+                await stack.describe()
+        with contextlib.suppress(CommandError):  # this only frees the CPU for the other projects
+            await stack.remove()
+
+
+class _Stack:
+    """A project's stack. After a case that leaves it in an unknown state, the next case starts with a new one."""
+
+    def __init__(self, app: Deployment) -> None:
+        self._app = app
+        self._website = WEBSITES.get(app.project.name)
+        self._host = f"{app.project.name}.test"
+        self._exists = self._is_sound = False
+
+    async def check_out(self) -> None:
+        await self._app.check_out()
+        apply_edits(self._app.shell.directory, self._website.setup(self._host) if self._website else ())
+
+    async def describe(self) -> None:
+        with contextlib.suppress(CommandError):  # the transcript has the error
+            await self._app.engine.describe(self._app.shell)
+
+    async def remove(self) -> None:
+        if self._exists:
+            await self._app.engine.remove(self._app.shell, volumes=True)
+            self._exists = False
+
+    async def start_over(self) -> None:
+        """Deploy the present files as a new stack, and store a first key."""
+        self._app.shell.note("=== a new stack")
+        await self.remove()
+        release, self._app = self._app.release, Deployment(self._app.project, self._app.engine)
+        self._app.release, self._exists = release, True
+        await self._app.engine.deploy(self._app.shell)
+        await self._wait_until_served(_FIRST_START_TIMEOUT_S)
+        self._is_sound = True
+
+    async def run(self, case: Case, outcome: Outcome) -> None:
+        """Deploy a case, and fill in `outcome`. Raises CommandError if the application does not serve in the end."""
+        if not self._is_sound and case.kind is not Kind.FIRST_VERSION:
+            await self.start_over()
+        self._app.shell.note(f"=== {case.name}")
+        self._exists, self._is_sound = True, False
+        before = await self._app.containers()
+        originals = apply_edits(self._app.shell.directory, case.edits)
+        if case.kind.is_good:
+            await self._run_good(case, outcome, before)
+        else:
+            try:
+                async with self._requesting(outcome):
+                    await self._deploy(outcome)
+            finally:
+                for path, text in originals.items():
+                    path.write_text(text)
+            if case.kind is Kind.FIRST_VERSION:
+                return
+            if case.kind is Kind.IMAGE_ON_DATA:
+                await self._app.engine.deploy(self._app.shell)
+            await self._observe(outcome)
+            # A deploy of the old files may resolve their tags again.
+            if case.kind is not Kind.IMAGE_ON_DATA and (changed := await self._changed_services(before)):
+                outcome.problems.append(f"the old version of {', '.join(changed)} is not what runs")
+        self._is_sound = (
+            not outcome.problems and outcome.status is not None and case.kind.is_good != bool(outcome.status)
+        )
+
+    async def _run_good(self, case: Case, outcome: Outcome, before: Sequence[Container]) -> None:
+        self._app.release = case.release or self._app.release
+        rollbacks = await self._rollbacks(before)
+        async with self._requesting(outcome):
+            await self._deploy(outcome)
+            await self._observe(outcome)
+        if {one.id for one in await self._app.containers()} <= {one.id for one in before}:
+            outcome.problems.append("no container was replaced")
+        outcome.problems += (f"{name} was rolled back" for name, _ in await self._rollbacks(before) - rollbacks)
+
+    async def _deploy(self, outcome: Outcome) -> None:
+        started_s = time.monotonic()
+        try:
+            await self._app.engine.deploy(self._app.shell)
+            outcome.status = 0
+        except ExitError as error:
+            outcome.status = error.status
+        outcome.command_s = time.monotonic() - started_s
+
+    async def _observe(self, outcome: Outcome) -> None:
+        started_s = time.monotonic()
+        outcome.problems += await self._wait_until_served(_SETTLE_TIMEOUT_S)
+        outcome.serves_after_s = time.monotonic() - started_s
+
+    async def _wait_until_served(self, timeout_s: float) -> list[str]:
+        """Poll the route and the probes until they respond, and return what the probes find wrong."""
+        deadline_s = time.monotonic() + timeout_s
+        while True:
+            try:
+                await self._get_route()
+                return [f"{name}: {problem}" for name, problem in (await self._app.probe()).items() if problem]
+            except CommandError as error:
+                if time.monotonic() > deadline_s:
+                    raise CommandError(f"it does not serve after {timeout_s:g} s: {error}") from error
+            await asyncio.sleep(_POLL_INTERVAL_S)
+
+    async def _get_route(self) -> None:
+        if self._website is not None:
+            url = f"http://{self._app.engine.site.network.address(1)}{self._website.path}"
+            command = ("curl", "-fsS", "--output", "/dev/null", "--header", f"Host: {self._host}", url)
+            await self._app.shell.run(*command, quiet=True, timeout_s=WAIT_LIMIT_S + 30)
+
+    @contextlib.asynccontextmanager
+    async def _requesting(self, outcome: Outcome) -> AsyncIterator[None]:
+        """Send one request after another on the route, if the project has one. The last one is left to finish."""
+        is_over = asyncio.Event()
+
+        async def send() -> None:
+            while self._website is not None and not is_over.is_set():
+                started_s, problem = time.monotonic(), ""
+                try:
+                    await self._get_route()
+                except CommandError as error:
+                    problem = str(error)
+                    self._app.shell.note(f"a request on the route failed: {problem}")
+                outcome.requests.append(Request(time.monotonic() - started_s, problem))
+                await asyncio.sleep(_REQUEST_INTERVAL_S)
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(send())
+            try:
+                yield
+            except _FAILURES as error:
+                outcome.problems.append(str(error))
+            is_over.set()
+
+    async def _changed_services(self, before: Sequence[Container]) -> list[str]:
+        """Return the services whose images and environment variables do not return to those of `before`."""
+        deadline_s = time.monotonic() + _SETTLE_TIMEOUT_S
+        while True:
+            changed = _versions(before) ^ _versions(await self._app.containers())
+            if not changed or time.monotonic() > deadline_s:
+                return sorted({service for service, _, _ in changed})
+            await asyncio.sleep(_POLL_INTERVAL_S)
+
+    async def _rollbacks(self, containers: Sequence[Container]) -> set[tuple[str, str]]:
+        """Return the name and the start time for each of these services whose last update is a rollback."""
+        names = sorted({f"{self._app.project.name}_{container.service}" for container in containers})
+        services = json.loads(await self._app.shell.run("swarmpy", "service", "inspect", *names, quiet=True))
+        statuses = {service["Spec"]["Name"]: service.get("UpdateStatus") or {} for service in services}
+        return {
+            (name, one["StartedAt"]) for name, one in statuses.items() if one.get("State", "").startswith("rollback")
+        }
+
+
+def _versions(containers: Sequence[Container]) -> set[tuple[str, str, frozenset[str]]]:
+    per_task = ("SWARMPY_", "HOSTNAME=")
+    return {
+        (one.service, one.image_id, frozenset(entry for entry in one.environment if not entry.startswith(per_task)))
+        for one in containers
+    }

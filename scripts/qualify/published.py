@@ -1,0 +1,100 @@
+"""The recorded runs of the qualification, and their table in docs/figures.md.
+
+Every run records itself in `runs/`, whatever its verdict. `python -m scripts.qualify.published` rewrites the table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from scripts.cluster import ROOT
+from scripts.qualify.figures import PAGE
+from scripts.qualify.report import STAGES, Report
+from swarmpy import __version__
+
+RUNS: Final = Path(__file__).with_name("runs")
+_BEGIN: Final = "<!-- generated from scripts/qualify/runs -->\n"
+_END: Final = "<!-- end of the generated verdicts -->\n"
+_MAX_FAILURE_LENGTH: Final = 120
+
+
+class StageResult(msgspec.Struct, frozen=True):
+    """A stage has passed if it has no `failures`."""
+
+    headline: str
+    failures: tuple[str, ...]
+
+
+class Run(msgspec.Struct, frozen=True):
+    """The published part of a report. `ended_at` is a Unix time."""
+
+    release: str
+    commit: str
+    seed: int
+    ended_at: int
+    stages: dict[str, StageResult]
+
+
+def run_of(report: Report, now_s: float) -> Run:
+    stages = {
+        stage: StageResult(outcome.headline, tuple(line.replace(f"{ROOT}/", "") for line in outcome.failures))
+        for stage, outcome in report.all_outcomes().items()
+    }
+    return Run(__version__, report.commit, report.seed, int(now_s), stages)
+
+
+def read_runs() -> list[Run]:
+    return [msgspec.json.decode(path.read_bytes(), type=Run) for path in RUNS.glob("*.json")]
+
+
+def table(runs: Sequence[Run]) -> str:
+    """Return a row for each stage of each run of the release that was qualified last, and for each missing stage."""
+    ordered = sorted(runs, key=lambda run: (run.ended_at, run.seed))
+    shown = [run for run in ordered if run.release == ordered[-1].release]
+    rows = [("Stage", "Verdict", "Release", "Commit", "Seed", "Result"), ("---",) * 6, *_rows(shown)]
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
+def _rows(runs: Sequence[Run]) -> Iterator[tuple[str, ...]]:
+    for stage in dict.fromkeys((*STAGES, *(stage for run in runs for stage in run.stages))):
+        found = [(run, run.stages[stage]) for run in runs if stage in run.stages]
+        if not found:
+            yield f"`{stage}`", "not run", "", "", "", ""
+        for run, result in found:
+            commit, _, changes = run.commit.partition(" ")
+            verdict = "**failed**" if result.failures else "passed"
+            yield f"`{stage}`", verdict, run.release, f"{commit[:8]} {changes}".strip(), str(run.seed), _result(result)
+
+
+def _result(result: StageResult) -> str:
+    parts = [result.headline]
+    if result.failures:
+        first = " ".join(result.failures[0].replace("`", "'").replace("|", "/").split())
+        parts.append(f"`{first[:_MAX_FAILURE_LENGTH]}`")
+        parts.append(f"and {len(result.failures) - 1} more" if result.failures[1:] else "")
+    return "; ".join(filter(None, parts))
+
+
+def with_table(page: str, runs: Sequence[Run]) -> str:
+    """Return a page with the runs' table between its markers."""
+    return f"{page[: page.index(_BEGIN)]}{_BEGIN}\n{table(runs)}\n{page[page.index(_END) :]}"
+
+
+def record(run: Run) -> None:
+    """Store a run, and rewrite the table."""
+    RUNS.mkdir(exist_ok=True)
+    path = RUNS / f"{run.release}-{run.ended_at}-{run.seed}.json"
+    path.write_bytes(msgspec.json.format(msgspec.json.encode(run), indent=2) + b"\n")
+    rewrite_page()
+
+
+def rewrite_page() -> None:
+    PAGE.write_text(with_table(PAGE.read_text(), read_runs()))
+
+
+if __name__ == "__main__":
+    rewrite_page()

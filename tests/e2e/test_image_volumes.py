@@ -1,0 +1,215 @@
+"""The node decides about an image's VOLUME: it keeps what a replica wrote there, and hides no new files silently."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+
+import pytest
+
+from scripts.cluster import ROOT, Cluster, until
+from scripts.cluster.release import RELEASES, export_sources
+from swarmpy.model.states import FailureAction
+from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE
+from tests.e2e.test_upgrade import stop_without_tasks
+from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
+from tests.support.images import Entry, busybox_image, directory, write_layout_tar
+from tests.support.managers import wait_for_tasks
+from tests.support.swarm import Swarm
+
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
+FILE = """
+services:
+  app:
+    image: acme/app:%d
+    command: [sh, -c, "trap 'exit 0' TERM; sleep 1000 & wait"]
+    restart: always
+    deploy: {replicas: %d, update_config: {monitor: 100ms, order: %s}}
+    %s
+volumes: {named: }
+"""
+
+
+class Project:
+    """A stack whose image of each release has that number in /app/code."""
+
+    def __init__(self, swarm, registry, file, stack="s"):
+        self.stack, self.order = stack, "stop-first"
+        self.swarm, self.registry, self.file, self.cli = swarm, registry, file, swarm.nodes[0].cli
+
+    async def deploy(self, release, volumes, *, replicas=1, keys=""):
+        files = [directory("app"), Entry("app/code", b"%d" % release), Entry("app/settings", b"default")]
+        files += [
+            *map(directory, ("srv", "srv/uploads", "srv/vendor")),
+            Entry("srv/uploads/.gitkeep"),
+            Entry("srv/vendor/lib"),
+        ]
+        self.registry.add("acme/app", str(release), busybox_image(files=files, Volumes={path: {} for path in volumes}))
+        self.file.write_text(FILE % (release, replicas, self.order, keys))
+        return await self.cli("stack", "deploy", "-c", str(self.file), self.stack, check=False)
+
+    async def sh(self, script, slot=1):
+        return (await self.cli("service", "exec", f"{self.stack}_app.{slot}", "sh", "-c", script)).out.strip()
+
+    async def reports(self, path):
+        async def is_reported():
+            return path in (await self.cli("alert", "issues")).out
+
+        await self.swarm.until(is_reported, what="the file is reported")
+
+    async def service(self):
+        return (await self.swarm.client.services.get(f"{self.stack}_app")).service
+
+
+@pytest.fixture
+async def project(registry, tmp_path):
+    environ = {**os.environ, "SWARMPY_CONTAINERD": "", DEFAULT_REGISTRY_VARIABLE: registry.host}
+    async with Swarm(2, environ=environ) as swarm:
+        await swarm.nodes[0].cli("swarm", "update", "--defaults", "safe")
+        yield Project(swarm, registry, tmp_path / "compose.yaml")
+
+
+async def test_each_replica_keeps_its_data(project):
+    assert (await project.deploy(1, ["/data", "/tmp"])).status == 0
+    hostname = await project.sh("echo one >/data/rows; hostname")
+    assert (await project.service()).image_volumes == ("/data",)
+    assert (await project.deploy(2, ["/data"], replicas=3)).status == 0
+    await project.sh("echo three >/data/rows", slot=3)
+    await project.cli("stack", "rm", "s")
+    assert (await project.deploy(3, ["/data"], replicas=3)).status == 0
+    assert [await project.sh("cat /data/rows; true", slot) for slot in (1, 2, 3)] == ["one", "", "three"]
+    assert await project.sh("hostname") == hostname
+    refused = await project.deploy(3, ["/data"], keys="volumes: ['named:/data']")
+    assert refused.status == 1 and "would start with the new, empty volume s_named" in refused.err
+
+
+async def test_new_files_are_served_or_reported(project):
+    await project.deploy(1, ["/app"])
+    assert "hides" not in (await project.deploy(2, ["/app"])).err
+    assert await project.sh("cat /app/code; echo mine >/app/rows") == "2"
+    assert "hides the new image's /app/code, because the replica has written" in (await project.deploy(3, [])).err
+    assert "hides the new image's /app/code" in (await project.cli("service", "ps", "--no-trunc", "s_app")).out
+    assert await project.sh("cat /app/code /app/rows") == "2mine"
+    await project.deploy(4, ["/app"], replicas=2)
+    assert await project.sh("cat /app/code /app/rows; mkdir /app/media; touch /app/media/photo") == "4mine"
+    covered = await project.deploy(4, ["/app"], replicas=2, keys="volumes: ['named:/app/media']")
+    assert "the mount at /app/media covers files that the replica has written" in covered.err
+
+
+async def test_data_in_an_anonymous_volume_below_mounted_files_is_not_dropped(project):
+    keys = f"volumes: ['{project.file.parent}:/srv', /srv/uploads, /srv/vendor]"
+    await project.deploy(1, [], keys=keys)
+    assert (await project.service()).image_volumes == ("/srv/uploads",)
+    await project.sh("echo mine >/srv/vendor/photo")
+    await project.deploy(2, [], keys=keys)
+    await project.reports("/srv/vendor/photo")
+
+
+async def test_writes_of_overlapping_tasks_are_reported(project):
+    project.order = "start-first"
+    assert "/data is fresh in each task" in (await project.deploy(1, ["/data"], replicas=2)).err
+    await project.sh("echo mine >/data/photo")
+    await project.deploy(2, ["/data"], replicas=2)
+    await project.reports("/data/photo")
+
+
+async def test_build_that_changes_what_its_entrypoint_has_copied_is_reported(project, tmp_path):
+    async def deploy(release):
+        files = [directory("src"), Entry("src/theme", b"%d" % release)]
+        write_layout_tar(tmp_path / "app.tar", {"app:1": busybox_image(files=files, Volumes={"/site": {}})})
+        image = (await project.cli("image", "push", "--swarm", "-q", str(tmp_path / "app.tar"))).out.strip()
+        text = FILE % (release, 1, project.order, "")
+        project.file.write_text(text.replace(f"acme/app:{release}", image).replace("trap", "cp -n /src/* /site; trap"))
+        return (await project.cli("stack", "deploy", "-c", str(project.file), "s")).err
+
+    assert "earlier copy" not in await deploy(1)
+    await project.sh("until [ -s /site/theme ]; do sleep 0.1; done; touch -t 197001010000 /site/theme")
+    assert "has an earlier copy of the new image's /src/theme" in await deploy(2)
+
+
+async def test_volume_that_was_mounted_at_the_wrong_path_does_not_replace_the_data(project):
+    await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db']")
+    refused = await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db/data']")
+    assert refused.status == 1 and "give the volume `name: s_app-data-" in refused.err
+
+
+async def test_named_volume_is_reported_but_never_refilled(project):
+    keys = "volumes: ['named:/app']"
+    assert "hides" not in (await project.deploy(1, [], keys=keys)).err
+    assert "volume s_named hides the new image's /app/code" in (await project.deploy(2, [], keys=keys)).err
+    assert await project.sh("cat /app/code") == "1"
+
+
+async def test_scratch_volume_turns_no_protection_off(project):
+    assert (await project.deploy(1, ["/tmp", "/var/log/app"], keys="volumes: [/var/cache]")).status == 0
+    service = await project.service()
+    assert (service.image_volumes, service.update_policy.failure_action) == ((), FailureAction.ROLLBACK)
+
+
+async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(project):
+    await project.cli("swarm", "update", "--defaults", "docker")
+    await project.deploy(1, ["/data"])
+    await project.sh("echo one >/data/rows")
+    (task,) = await project.swarm.running("s_app", 1)
+    await project.cli("swarm", "update", "--defaults", "safe")
+
+    async def is_named():
+        return "s_app-data-" in (await project.cli("volume", "ls", "--node", task.node_id)).out or None
+
+    await project.swarm.until(is_named, what="the volume has a name")
+    await project.sh("echo two >>/data/rows")
+    assert [one.id for one in await project.swarm.running("s_app", 1)] == [task.id]
+    await project.deploy(2, ["/data"])
+    assert shlex.split(await project.sh("cat /data/rows")) == ["one", "two"]
+
+
+async def test_hook_has_the_new_code_and_the_replicas_data(project):
+    keys = "x-swarmpy: {before_update: {command: [sh, -c, 'cat /app/code >>/data/migrations']}}"
+    for release in (1, 2):
+        assert (await project.deploy(release, ["/app", "/data"], keys=keys)).status == 0
+    await project.cli("stack", "rm", "s")
+    assert (await project.deploy(2, ["/app", "/data"], keys=keys)).status == 0
+    assert await project.sh("cat /data/migrations") == "122"
+    assert (await project.cli("service", "run", "s_app", "--", "cat", "/data/migrations")).out == "122"
+
+
+async def test_failed_import_into_an_image_volume_is_reported(project):
+    script = "[ -e /data/PG_VERSION ] || { echo 1 >/data/PG_VERSION; exit 1; }; exec httpd -f -p 80"
+    check = "healthcheck: {test: 'netstat -ltn | grep :80', interval: 200ms}"
+    keys = "\n    ".join((f"entrypoint: [sh, -c, '{script}']", "stop_signal: SIGKILL", check))
+    failed = await project.deploy(1, ["/data"], keys=keys)
+    assert failed.status == 1 and "may be half initialized" in failed.err
+    assert "data_half_initialized" in {one.condition for one in await project.swarm.client.cluster.issues()}
+
+
+@pytest.mark.needs("git-history")
+async def test_volumes_of_the_last_release_keep_their_data(registry, tmp_path):
+    """That release names the volume of a single replica, and leaves those of several anonymous."""
+    export_sources(RELEASES[9], tmp_path, "swarmpy", "manager", "worker")
+    environ = {**os.environ, "SWARMPY_CONTAINERD": "", DEFAULT_REGISTRY_VARIABLE: registry.host}
+    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=tmp_path, environ=environ) as cluster:
+        node = cluster.manager
+        projects = {n: Project(cluster, registry, tmp_path / "compose.yaml", f"s{n}") for n in (1, 2)}
+        await node.cli("swarm", "update", "--defaults", "safe")
+        for replicas, project in projects.items():
+            await project.deploy(1, ["/data", "/app"][:replicas], replicas=replicas)
+            await project.sh("echo old >/data/rows", slot=replicas)
+        tasks = await wait_for_tasks(cluster, "s1_app", 1)
+        (named,) = (await projects[1].service()).spec.task.container.mounts
+        await asyncio.to_thread(stop_without_tasks, node)
+        await node.close()
+        node.sources = ROOT
+        node.start()
+        await node.ready()
+
+        async def are_named():
+            return (await node.cli("volume", "ls", "-q")).out.count("s2_app-") == 4
+
+        await until(are_named, what="the running tasks' volumes have names")
+        assert "up to date" in (await projects[1].deploy(1, ["/data"])).out
+        assert await wait_for_tasks(cluster, "s1_app", 1) == tasks
+        for replicas, project in projects.items():
+            await project.deploy(2, ["/data"], replicas=2)
+            assert await project.sh("cat /app/code /data/rows", slot=replicas) == "2old"
+        assert named.source in (await node.cli("volume", "ls", "-q")).out.split()

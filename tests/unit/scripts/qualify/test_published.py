@@ -1,0 +1,37 @@
+"""The published table of the qualification's verdicts."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from scripts.qualify import published
+from scripts.qualify.figures import PAGE
+from scripts.qualify.report import Outcome, Report
+from swarmpy import __version__
+
+COMMIT = "0123456789abcdef"
+
+
+def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
+    monkeypatch.setattr(published, "RUNS", tmp_path / "runs")
+    monkeypatch.setattr(published, "PAGE", page := tmp_path / "figures.md")
+    page.write_text(PAGE.read_text())
+    failed = Outcome("", ["round 3: `a | b`\nfailed", "another"], "60 minutes")
+    first = published.run_of(Report(COMMIT, 1, ["soak", "rebuild"], outcomes={"soak": failed}), 20)
+    second = Report(f"{COMMIT} with uncommitted changes", 2, ["soak"], outcomes={"soak": Outcome(headline="all well")})
+    for run in (published.run_of(second, 30), first, replace(first, release="0.1.0", ended_at=10)):
+        published.record(run)
+    rows = [
+        line for line in page.read_text().splitlines() if line.startswith(("| `soak`", "| `events`", "| `rebuild`"))
+    ]
+    assert rows == [
+        f"| `soak` | **failed** | {__version__} | 01234567 | 1 | 60 minutes; `round 3: 'a / b' failed`; and 1 more |",
+        f"| `soak` | passed | {__version__} | 01234567 with uncommitted changes | 2 | all well |",
+        "| `events` | not run |  |  |  |  |",
+        f"| `rebuild` | **failed** | {__version__} | 01234567 | 1 | `did not finish` |",
+    ]
+
+
+def test_the_page_has_the_recorded_runs():
+    page = PAGE.read_text()
+    assert page == published.with_table(page, published.read_runs()), "run `python -m scripts.qualify.published`"
