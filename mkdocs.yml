@@ -1,4 +1,5 @@
-# The manual's website, which `make docs` builds with Zensical. Add each new page to `nav` and to docs/index.md.
+# The manual's website, which `make docs` builds with Zensical. Add each new page to `nav` and to docs/index.md or
+# docs/reference/index.md.
 site_name: swarmpy
 site_description: A Swarm-style cluster orchestrator
 docs_dir: build/manual  # docs/, and under project/ the files that it links to: see scripts/docs/site.py
@@ -12,6 +13,7 @@ nav:
           - guide/concepts.md
           - guide/web-app.md
           - guide/three-servers.md
+          - guide/from-compose.md
       - Ship:
           - guide/deploying.md
           - guide/rolling-back.md
@@ -19,6 +21,7 @@ nav:
           - guide/secrets.md
           - guide/data.md
           - guide/backups.md
+          - guide/updating.md
       - Run:
           - guide/logs-and-alerts.md
           - guide/team.md
@@ -30,7 +33,8 @@ nav:
           - guide/lost-node.md
           - guide/lost-swarm.md
   - Reference:
-      - Cluster:
+      - reference/index.md
+      - Swarm:
           - reference/install.md
           - reference/node.md
           - reference/firewall.md
@@ -52,6 +56,7 @@ nav:
       - Services:
           - reference/stack-files.md
           - reference/project-files.md
+          - reference/unsaved-files.md
           - reference/compose.md
           - reference/tasks.md
           - reference/canaries.md
