@@ -159,6 +159,7 @@ async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(proje
 
     await project.swarm.until(is_named, what="the volume has a name")
     await project.sh("echo two >>/data/rows")
+    assert await project.sh("rm /app/code && echo 2 >>/app/settings && cat /app/*") == "default2"
     assert [one.id for one in await project.swarm.running("s_app", 1)] == [task.id]
     await project.deploy(2, ["/data"])
     assert shlex.split(await project.sh("cat /data/rows")) == ["one", "two"]
@@ -210,6 +211,7 @@ async def test_volumes_of_the_last_release_keep_their_data(registry, tmp_path):
         assert "up to date" in (await projects[1].deploy(1, ["/data"])).out
         assert await wait_for_tasks(cluster, "s1_app", 1) == tasks
         for replicas, project in projects.items():
-            await project.deploy(2, ["/data"], replicas=2)
-            assert await project.sh("cat /app/code /data/rows", slot=replicas) == "2old"
+            deployed = await project.deploy(2, ["/data"], replicas=2)
+            assert deployed.status == 0, deployed.err
+            assert await project.sh("cat /app/code /data/rows", slot=replicas) == "2old", deployed.err
         assert named.source in (await node.cli("volume", "ls", "-q")).out.split()

@@ -15,7 +15,6 @@ from functools import partial
 from typing import Final
 
 from swarmpy.errors import not_supported
-from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.chroot import EnterRoot, read_accounts, with_read_only_root, without_mounts
 from swarmpy.worker.image.types import Image
 from swarmpy.worker.oci.users import PasswdAndGroupFiles, resolve_user
@@ -158,18 +157,8 @@ async def _container_root(
         return
     root = (await images.snapshot(container.id, image)).mounts
     if bare:
-        yield containers.rootfs.for_mounts(tuple(map(_as_read_only, root)), writable=True)
+        yield containers.rootfs.for_mounts(root)
         return
     async with containers.preparer.mounts.temporary_mounts(api.assignment(container.id), image, root) as extra_mounts:
         enter_root = containers.rootfs.for_mounts(root, extra_mounts, writable=True)
         yield partial(with_read_only_root, enter_root) if container.config.task.container.read_only else enter_root
-
-
-def _as_read_only(mount: Mount) -> Mount:
-    """Return the overlay mount without a writable layer, because the container may be started concurrently."""
-    options = dict(option.partition("=")[::2] for option in mount.options)
-    if mount.type != "overlay" or "upperdir" not in options:
-        return mount
-    layers = f"lowerdir={options['upperdir']}:{options['lowerdir']}"
-    rest = (one for one in mount.options if not one.startswith(("upperdir=", "workdir=", "lowerdir=")))
-    return Mount(mount.type, mount.source, (*rest, layers))

@@ -53,6 +53,7 @@ class RootfsAccess:
         Args:
             submounts: the container's other mounts, outermost first. A tmpfs appears empty and is read-only, since
                 writes to it would be lost.
+            writable: allowed only while the container is not running.
         """
         rows = tuple(
             RootfsSubmount(one.target, one.source, one.read_only, one.recursive)
@@ -60,7 +61,8 @@ class RootfsAccess:
             else RootfsSubmount(one.target)
             for one in submounts
         )
-        return partial(chroot.mount_and_chroot, self._mount_point, tuple(mounts), rows, writable=writable)
+        root = tuple(mounts if writable else map(_as_read_only, mounts))
+        return partial(chroot.mount_and_chroot, self._mount_point, root, rows, writable=writable)
 
     def for_process(self, pid: int, *, devices: bool = True) -> EnterRoot:
         """Return a function that enters a running container's mounts, without procfs and optionally without /dev."""
@@ -154,3 +156,17 @@ def _in_thread(enter_root: EnterRoot, function: Callable[[], _T]) -> _T:
     if isinstance(failed[0], SwarmError):
         raise failed[0]
     raise chroot.rootfs_access_error(failed[0]) from failed[0]
+
+
+def _as_read_only(mount: Mount) -> Mount:
+    """Return an overlay mount that has its writable layer as another lower one.
+
+    Any mount with a work directory replaces its contents, even a read-only mount. A container that runs on those layers
+    could then no longer change or delete its image's files.
+    """
+    options = dict(option.partition("=")[::2] for option in mount.options)
+    if mount.type != "overlay" or "upperdir" not in options:
+        return mount
+    layers = f"lowerdir={options['upperdir']}:{options['lowerdir']}"
+    rest = (one for one in mount.options if not one.startswith(("upperdir=", "workdir=", "lowerdir=")))
+    return Mount(mount.type, mount.source, (*rest, layers))
