@@ -39,7 +39,8 @@ class VolumeNode:
         self.reserved: list[str] = []
         self.api = VolumeApi(self.catalog, reserved=lambda: self.reserved)
         self.running: set[str] = set()
-        self.transfers = VolumeTransfers(self.catalog, self._processes, clock)
+        self.unresponsive: set[str] = set()
+        self.transfers = VolumeTransfers(self.catalog, self.processes, clock)
 
     def add_user(self, container_id: str, volume: str, *, is_running=False, is_standalone=False) -> None:
         mount = Mount(type=MountType.VOLUME, source=volume, target="/d")
@@ -47,5 +48,7 @@ class VolumeNode:
         if is_running:
             self.running.add(container_id)
 
-    async def _processes(self) -> list[Process]:
-        return [Process(one, "", 1, ProcessStatus.RUNNING, "", "", "", False, None) for one in self.running]
+    async def processes(self) -> list[Process]:
+        statuses = dict.fromkeys(self.running, ProcessStatus.RUNNING)
+        statuses |= dict.fromkeys(self.unresponsive, ProcessStatus.UNKNOWN)
+        return [Process(name, "", 1, status, "", "", "", False, None) for name, status in statuses.items()]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakValueDictionary
@@ -23,6 +23,7 @@ from swarmpy.ids import short_id
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.volume import LOCAL, OWNER_LABEL, owning_stack
 from swarmpy.worker.concurrency.fairness import run_tree_operation
+from swarmpy.worker.containerd.task_list import ListProcesses, list_with_statuses
 from swarmpy.worker.containerd.types import Process, ProcessStatus
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.records import PluginVolumeRecordStore
@@ -267,11 +268,15 @@ class VolumeCatalog:
                 f"volume {found.volume.name} is in use by {format_containers(users)}: remove what uses it first"
             )
 
-    async def running_users(self, name: str, processes: Callable[[], Awaitable[Iterable[Process]]]) -> set[str]:
-        """Return the running containers that use a local volume. `processes` returns each container's main process."""
-        usage = await self.users.usage()
-        running = {one.container_id for one in await processes() if one.status is not ProcessStatus.STOPPED}
-        return running & usage.containers_using(Volume(name=name), str(self.local.data_dir(name)))
+    async def running_users(self, name: str, processes: ListProcesses) -> set[str]:
+        """Return the running containers that use a local volume."""
+        users = (await self.users.usage()).containers_using(Volume(name=name), str(self.local.data_dir(name)))
+
+        async def list_users() -> list[Process]:
+            return [process for process in await processes() if process.container_id in users]
+
+        listed = await list_with_statuses(list_users, self._clock)
+        return {process.container_id for process in listed if process.status is not ProcessStatus.STOPPED}
 
     async def remove_unused(self, names: Iterable[str], *, ignoring: Collection[str]) -> None:
         """Delete the anonymous volumes of a container that is being removed, skipping those that cannot be deleted."""

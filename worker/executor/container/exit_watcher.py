@@ -13,6 +13,7 @@ from swarmpy.aio.cancellation import raise_if_cancelled
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.worker.containerd.task_list import list_with_statuses
 from swarmpy.worker.containerd.types import Process, ProcessExit, ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.protocols import ContainerdClient
 from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess, TaskExitResult
@@ -20,9 +21,6 @@ from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProce
 _FILTER: Final = 'topic=="/tasks/exit"'
 _RETRY_BASE_S: Final = 0.02
 _RETRY_CAP_S: Final = 1.0
-SHIM_RETRY_DELAY_S: Final = 0.5
-SHIM_TIMEOUT_S: Final = 10.0
-"""How long to retry an unresponsive shim. The whole inventory waits meanwhile."""
 _log = structlog.get_logger()
 
 DescribeExit = Callable[[str, ProcessExit], Awaitable[TaskExitResult]]
@@ -80,7 +78,8 @@ class ContainerExitWatcher:
         async with self._client.events.subscribe(_FILTER) as events:
             # List after subscribing, so that no exit is missed.
             self._recent_pids.clear()
-            started = [p for p in await self._list_tasks() if p.status is not ProcessStatus.CREATED]
+            processes = await list_with_statuses(self._client.tasks.list, self._clock)
+            started = [p for p in processes if p.status is not ProcessStatus.CREATED]
             listed = {p.container_id: p.pid for p in started if p.pid or p.container_id not in self._pids}
             self._pids.update(listed | self._recent_pids)
             found = {p.container_id: await self._inventory_entry(p) for p in started}
@@ -100,23 +99,6 @@ class ContainerExitWatcher:
         return {
             task_id: ExistingTaskProcess(StartedProcess(pid, self._start_time(pid))) for task_id, pid in missing.items()
         }
-
-    async def _list_tasks(self) -> tuple[Process, ...]:
-        """List all containerd tasks, retrying while any shim is unresponsive.
-
-        Shims may time out on a busy machine. After `SHIM_TIMEOUT_S` their containers are assumed to be running, because
-        treating a running container as lost would replace it or miss its exit.
-        """
-        since_s = self._clock.monotonic()
-        while True:
-            processes = await self._client.tasks.list()
-            unresponsive = [p.container_id for p in processes if p.status is ProcessStatus.UNKNOWN]
-            if not unresponsive:
-                return processes
-            if self._clock.monotonic() - since_s >= SHIM_TIMEOUT_S:
-                _log.warning("container_shims_unresponsive", containers=unresponsive)
-                return processes
-            await self._clock.sleep(SHIM_RETRY_DELAY_S)
 
     async def report_exit(self, listener: ExecutorListener, task_id: str, exited: ProcessExit) -> None:
         """Report one exit to the listener."""

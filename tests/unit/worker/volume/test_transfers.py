@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import os
 import tarfile
@@ -12,8 +13,10 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.volume_transfer import replaced_name, staging_name
+from swarmpy.worker.containerd.task_list import SHIM_TIMEOUT_S
 from swarmpy.worker.volume import directory_lock
 from swarmpy.worker.volume.directory_lock import exclusive_directory
+from tests.support.clock import FakeClock, settle
 from tests.support.volume_node import VolumeNode
 
 ID = "t1"
@@ -187,3 +190,15 @@ async def test_an_archive_cannot_write_outside_its_volume(node: VolumeNode, tmp_
     with pytest.raises(SwarmError, match="cannot import volume db"):
         await node.transfers.import_(ID, "db", chunks(archive(*entries)))
     assert not (tmp_path / "x").exists()
+
+
+@pytest.mark.parametrize("still_unresponsive", [set(), {"old"}])
+async def test_container_with_a_busy_shim_counts_as_running_only_after_a_timeout(tmp_path, still_unresponsive):
+    node = VolumeNode(tmp_path, clock := FakeClock())
+    node.add_user("old", "db")
+    node.unresponsive = {"old"}
+    users = asyncio.ensure_future(node.catalog.running_users("db", node.processes))
+    await settle()
+    node.unresponsive = still_unresponsive
+    await clock.advance(SHIM_TIMEOUT_S + 1)
+    assert await users == still_unresponsive

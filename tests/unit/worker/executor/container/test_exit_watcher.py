@@ -8,8 +8,9 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
+from swarmpy.worker.containerd.task_list import SHIM_RETRY_DELAY_S, SHIM_TIMEOUT_S
 from swarmpy.worker.containerd.types import Event, Process, ProcessExit, ProcessStatus
-from swarmpy.worker.executor.container.exit_watcher import SHIM_RETRY_DELAY_S, SHIM_TIMEOUT_S, ContainerExitWatcher
+from swarmpy.worker.executor.container.exit_watcher import ContainerExitWatcher
 from swarmpy.worker.executor.container.protocols import ContainerdClient
 from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess, TaskExitResult
 from tests.support.clock import FakeClock, settle
