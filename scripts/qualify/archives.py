@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -20,6 +21,7 @@ from swarmpy.provision.assembly.assembler import PACKAGE
 from swarmpy.provision.assembly.contents import own_files
 
 _CACHE: Final = ROOT / "build" / "qualify" / "archives"
+_TERMINAL: Final = "swarmpy/dashboard/static/vendor"
 
 
 def candidate(commit: str, given: Path | None) -> ReleaseArchive:
@@ -58,6 +60,8 @@ def changed_files(archive: Path, package: Path) -> list[str]:
 def _exported(commit: str) -> Iterator[Path]:
     with tempfile.TemporaryDirectory() as directory:
         export_sources(commit, Path(directory))
+        if (ROOT / _TERMINAL).exists():  # it comes with an installation, and is not in Git
+            shutil.copytree(ROOT / _TERMINAL, Path(directory, _TERMINAL))
         yield Path(directory)
 
 
