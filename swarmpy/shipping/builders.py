@@ -18,11 +18,12 @@ from swarmpy.stack.files.paths import is_remote_context
 
 @dataclass(frozen=True)
 class StoredImage:
-    """An image for one platform in a builder's storage."""
+    """An image for one platform in a builder's storage. Its size is 0 if that is unknown."""
 
     id: str
     config: ImageConfig
     has_tag: bool = True
+    size_bytes: int = 0
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import secrets
+import shutil
 import sys
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import replace
@@ -80,14 +81,16 @@ class DockerBuilder:
         return list(found.values())
 
     async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
+        skip = set(image.config.diff_ids) - set(diff_ids)
+        # The daemon compresses slowly, so a whole image is saved, if there is space for that and the packed layers.
+        prefers_save = not skip and 0 < 2 * image.size_bytes < shutil.disk_usage(directory).free
         # A push needs a temporary tag, and Docker deletes an image along with its last tag.
-        if image.has_tag and await self._is_local():
+        if not prefers_save and image.has_tag and await self._is_local():
             layers = await self._export_by_push(image, diff_ids, directory)
             if layers.keys() >= set(diff_ids):
                 return layers
         archive = directory / "image.tar"
         await self._docker.capture("save", f"--output={archive}", "--", image.id)
-        skip = set(image.config.diff_ids) - set(diff_ids)
         packed, _ = await asyncio.to_thread(read_archive, archive, directory, skip)
         await asyncio.to_thread(archive.unlink)
         return packed.layers
@@ -144,4 +147,4 @@ class DockerBuilder:
         rootfs = {"type": "layers", "diff_ids": (found.get("RootFS") or {}).get("Layers") or []}
         raw = json.dumps({**config, "config": found.get("Config") or {}, "rootfs": rootfs}, sort_keys=True)
         tags = found.get("RepoTags") or ()
-        return StoredImage(found["Id"], parse_config(raw.encode()), has_tag=bool(tags)), tags
+        return StoredImage(found["Id"], parse_config(raw.encode()), bool(tags), found.get("Size", 0)), tags

@@ -19,11 +19,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final, cast
 
+from isal import igzip_threaded
+
 from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob
 from swarmpy.registry.manifests import OCI_LAYER_GZIP
-from swarmpy.shipping.parallel_gzip import ParallelGzipWriter
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -64,7 +65,7 @@ def pack_layer(source: IO[bytes], directory: Path) -> PackedLayer:
             shutil.copyfileobj(source, file, _CHUNK_BYTES)
             file.flush()
             return describe_layer(Path(file.name))
-        with ParallelGzipWriter(file) as compressor:
+        with igzip_threaded.open(file, "wb") as compressor:  # type: ignore[no-untyped-call]  # it has no annotations
             digests = _archive_digests(source, compressor.write)
     return _packed(Path(file.name), *digests)
 

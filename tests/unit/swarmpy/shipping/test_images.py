@@ -18,7 +18,6 @@ from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.copied_secrets import find_copies
 from swarmpy.shipping.images import PackedImage, assemble, parse_config, reuse_layers
 from swarmpy.shipping.layers import describe_layer, pack_layer, zstd
-from swarmpy.shipping.parallel_gzip import BLOCK_BYTES, MAX_THREADS, ParallelGzipWriter
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
 from tests.support.images import Entry, ImageBuilder, index, tar_bytes, write_docker_tar, write_layout_tar
 
@@ -47,18 +46,16 @@ def test_the_same_layer_is_packed_to_the_same_file(tmp_path):
     assert layer(tmp_path).blob == layer(tmp_path).blob
 
 
-@pytest.mark.parametrize("size_bytes", [0, 1, BLOCK_BYTES, (2 * MAX_THREADS + 2) * BLOCK_BYTES + 1])
-def test_parallel_compression_writes_one_gzip_member(size_bytes):
-    data, file = (bytes(range(251)) * (size_bytes // 251 + 1))[:size_bytes], io.BytesIO()
-    with ParallelGzipWriter(file) as writer:
-        writer.write(data[:100])
-        writer.write(data[100:])
+@pytest.mark.parametrize("size_bytes", [0, 1, 1 << 20, (5 << 20) + 1])
+def test_a_layer_is_packed_to_one_gzip_member_that_never_varies(tmp_path, size_bytes):
+    data = tar_bytes([Entry("file", (bytes(range(251)) * (size_bytes // 251 + 1))[:size_bytes])])
+    (compressed,) = {pack_layer(io.BytesIO(data), tmp_path).path.read_bytes() for _ in range(3)}
     member = zlib.decompressobj(16 + zlib.MAX_WBITS)
-    assert (member.decompress(file.getvalue()) == data, member.eof, member.unused_data) == (True, True, b"")
+    assert (member.decompress(compressed) == data, member.eof, member.unused_data) == (True, True, b"")
 
 
 def test_a_layer_has_the_same_digests_before_and_after_compression(tmp_path):
-    one = layer(tmp_path, bytes(range(251)) * (BLOCK_BYTES // 100))
+    one = layer(tmp_path, bytes(range(251)) * 10_000)
     assert describe_layer(one.path) == one
 
 
