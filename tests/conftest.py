@@ -43,7 +43,7 @@ os.environ.setdefault("SWARMPY_CONTAINERD", "off")
 # Imports dominate a node's start-up time, so nodes start from the fork server unless a test opts out.
 os.environ.setdefault("SWARMPY_PRELOADED", "1")
 
-# By default, structlog renders tracebacks with rich and all local variables, which is not useful here.
+# If rich is installed, structlog renders tracebacks with all local variables, which is not useful here.
 structlog.configure(
     processors=[
         *structlog.get_config()["processors"][:-1],

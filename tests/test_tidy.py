@@ -291,7 +291,7 @@ IMPURE: Final = frozenset({"asyncio", "time", "random", "os", "socket", "grpc", 
 # These processes must stay small and safe to fork, so they may not import third-party packages.
 STANDARD_LIBRARY_ONLY: Final = ("swarmpy/daemon", "swarmpy/linux", "worker/taskhost")
 CLIENTS: Final = frozenset({"swarmpy/daemon/client.py", "worker/taskhost/client.py"})
-THIRD_PARTY: Final = frozenset({"grpc", "google", "msgspec", "structlog", "asyncio", "uvloop", "click", "rich"})
+THIRD_PARTY: Final = frozenset({"grpc", "google", "msgspec", "structlog", "asyncio", "uvloop", "click", "wcwidth"})
 
 
 def files(pattern: str) -> Iterator[Path]:
@@ -446,9 +446,9 @@ def test_supervisor_and_task_host_use_only_the_standard_library() -> None:
             assert not roots(imports(path)) & THIRD_PARTY, relative(path)
 
 
-def test_cli_imports_structlog_and_rich_lazily() -> None:
+def test_cli_imports_structlog_and_wcwidth_lazily() -> None:
     for path in (ROOT / "swarmpy" / "cli").rglob("*.py"):
-        assert not roots(parsed(path).loads) & {"structlog", "rich"}, relative(path)
+        assert not roots(parsed(path).loads) & {"structlog", "wcwidth"}, relative(path)
 
 
 def test_functions_are_short() -> None:

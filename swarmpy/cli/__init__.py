@@ -2,5 +2,5 @@
 
 This package owns user input and output: flags, tables, templates, progress and error messages. It reads files that the
 user names, and talks to the cluster only through `swarmpy.client`. Each command group has its own module or package.
-Commands, grpc, asyncio and rich are imported on demand.
+Commands, grpc, asyncio and wcwidth are imported on demand.
 """

@@ -150,14 +150,14 @@ class StatusBoard:
 
     def _live_lines(self) -> list[str]:
         """Return the rows cut to the screen, since the cursor cannot return to a line that has wrapped or scrolled."""
-        from rich.cells import set_cell_size
+        from wcwidth import clip
 
         width, height = _screen_size(self._out)
         rows, more = list(self._rows.values()), []
         if len(rows) >= height:
             rows = sorted(rows, key=lambda row: row.is_done)[: max(0, height - 2)]
             more = [f" and {len(self._rows) - len(rows)} more"]
-        return [set_cell_size(line, width - 1).rstrip() for line in (*self._format(rows), *more)]
+        return [clip(line, 0, width - 1).rstrip() for line in (*self._format(rows), *more)]
 
     def _format(self, rows: Sequence[_Row]) -> Iterable[str]:
         now_s, labels = self._monotonic(), [row.label.removeprefix(self._prefix) for row in rows]

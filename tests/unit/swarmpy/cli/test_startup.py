@@ -6,7 +6,7 @@ import json
 import subprocess
 import sys
 
-HEAVY = ("grpc", "google.protobuf", "rich", "structlog", "asyncio", "yaml", "tenacity", "platformdirs")
+HEAVY = ("grpc", "google.protobuf", "wcwidth", "structlog", "asyncio", "yaml", "tenacity", "platformdirs")
 
 LINES = (
     "--help",
@@ -60,8 +60,9 @@ def test_help_imports_no_heavy_modules() -> None:
         assert (status, loaded) == (1 if line == "compose up" else 0, []), line
 
 
-def test_rich_is_imported_only_for_progress_bars() -> None:
+def test_wcwidth_is_imported_only_for_progress_bars() -> None:
     loaded = run(
-        "import sys, swarmpy.client, swarmpy.cli.service.wait, swarmpy.cli.stack.deploy; print('rich' in sys.modules)"
+        "import sys, swarmpy.client, swarmpy.cli.service.wait, swarmpy.cli.stack.deploy; "
+        "print('wcwidth' in sys.modules)"
     )
     assert loaded == "False\n"
