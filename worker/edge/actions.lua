@@ -41,10 +41,10 @@ core.register_action("wait_for_task", {"http-req"}, function(txn)
     local route, started = txn:get_var("txn.id"), core.now().sec
     local service, woken = waiting:lookup(route), nil
     while service do
-        local expects_task = service ~= "1"
-        if core.now().sec > started + (expects_task and $wake_timeout_s or $wait_s) then
+        local scales_to_zero = service ~= "1"
+        if core.now().sec > started + (scales_to_zero and $wake_timeout_s or $wait_s) then
             return
-        elseif expects_task then
+        elseif scales_to_zero then
             woken = service
             request_wake(service)
         end
