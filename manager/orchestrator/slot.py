@@ -38,6 +38,7 @@ from swarmpy.manager.orchestrator.restart import exited_on_its_own, plan_restart
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, prefers_start_first
+from swarmpy.manager.volumes.hostnames import effective_hostname
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
 from swarmpy.model.retries import is_retried
@@ -239,6 +240,8 @@ def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task 
     """
     if any(context.is_exclusive(task) or _leaves_stop_first(context, task) for task in older):
         return True
+    if head is not None and head.hostname and head.hostname in map(effective_hostname, older):
+        return True  # it got their name for a stop-first update, and the order may have changed since
     is_fallback = head is not None and has_fallen_back(context.service, head)
     return any(_is_replaced_in_place(context, task) and (is_fallback or context.is_stop_first(task)) for task in older)
 

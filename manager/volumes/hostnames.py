@@ -67,7 +67,7 @@ def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
         for task in sorted(view.find(TASKS, "place", f"{service.id}/{claim.slot}"), key=_end_time, reverse=True):
             has_outlived = task.is_wanted if latest is None else _end_time(task) > _end_time(latest)
             if has_outlived and any(own.id == claim.id for own in implied_claims(view, task)):
-                return _hostname(task)
+                return effective_hostname(task)
     return claim.hostname or default_task_hostname(claim.task_id)
 
 
@@ -76,7 +76,7 @@ def _end_time(task: Task) -> float:
     return math.inf if task.is_wanted else 0.0 if task.state is TaskState.ORPHANED else task.status_at
 
 
-def _hostname(task: Task) -> str:
+def effective_hostname(task: Task) -> str:
     return task.hostname or default_task_hostname(task.id)
 
 
@@ -85,7 +85,9 @@ def _would_overlap(view: StoreView, service: Service, task: Task, node: Node, ho
     is_only_delayed = bool(task.hold_until) and service.spec.update.order is UpdateOrder.START_FIRST
     awaits_predecessor = task.desired_state is TaskState.READY and not is_only_delayed
     return any(
-        other.is_wanted and not (awaits_predecessor and other.slot == task.slot) and _hostname(other) == hostname
+        other.is_wanted
+        and not (awaits_predecessor and other.slot == task.slot)
+        and effective_hostname(other) == hostname
         for other in view.find(TASKS, "node_id", node.id)
         if other.service_id == service.id
     )
