@@ -209,8 +209,8 @@ def _omitted(state: DeployState, owners: Sequence[Service], backups: Sequence[Re
     for service in owners:
         in_use = data_in_use(state.view, service)
         for mount in writable_mounts(service.effective_spec.task):
-            names = [claim.source for claim, used in in_use.items() if used.source == mount.source]
-            names = names or [mount.source]
+            sources = [claim.source for claim, used in in_use.items() if used.source == mount.source]
+            names = dict.fromkeys(sources or [mount.source])  # replicas may share a volume
             yield from (name for name in names if name not in saved and name not in seen)
             seen.update(names)
 
