@@ -144,7 +144,15 @@ class VersionProof:
         ignores_failures = policy.failure_action is FailureAction.CONTINUE or policy.max_failure_ratio >= 1
         if not self._is_needed or ignores_failures or not policy.monitor_s or not old.is_endpoint:
             return False
-        return self._is_old(old) and self.proven_at > self._now and old.id == self._last_old_task_id
+        return self._is_old(old) and self._replaceable_at(old) > self._now and old.id == self._last_old_task_id
+
+    def _replaceable_at(self, old: Task) -> float:
+        """Return when the version is proven for an old task's slot. After a crash there, the retry must prove it too.
+
+        The task that has proved it in another slot may only look ready, because its node has just been lost.
+        """
+        retries = (task for task in self._slot_tasks(old.place) if task.restarts and not self._is_old(task))
+        return max([self.proven_at, *(self.proves_at(task) for task in retries if self.is_working(task))])
 
     def holds_until(self, old: Task, *, is_stop_first: bool) -> float:
         """Return the earliest wall-clock time at which an outdated task may be stopped; 0 if it may be now."""
@@ -154,7 +162,7 @@ class VersionProof:
         if is_stop_first and (not policy.parallelism or not self._has_candidate_outside(old)):
             return 0.0
         # A task that becomes ready from now on needs at least the monitor period.
-        return min(self.proven_at, self._now + max(policy.monitor_s, 1.0))
+        return min(self._replaceable_at(old), self._now + max(policy.monitor_s, 1.0))
 
     def looks_broken(self, task: Task) -> bool:
         """Return whether a new task fails its HTTP probe or listens on a wrong port, and so is not just slow."""
