@@ -16,7 +16,8 @@ from tests.sim.production.exemptions import EXEMPT_METHODS, writing_methods
 from tests.sim.production.simulation import run_seed
 from tests.sim.raft.planted import patched
 
-FIXED_SEEDS = range(25)
+REGRESSION_SEEDS = (60, 66, 67, 106)
+FIXED_SEEDS = (*range(25), *REGRESSION_SEEDS)
 if "SWARMPY_SEED" in os.environ:
     SEEDS = [int(os.environ["SWARMPY_SEED"])]
 else:

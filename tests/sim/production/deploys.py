@@ -53,8 +53,12 @@ async def follow(cluster: SimulatedCluster, model: Model, deploy: StackDeploy, s
     images = [process.image for process in cluster.serving(spec.name)]
     tasks = cluster.store.view().find(TASKS, "service_id", service.id)
     unnoticed = [task for task in tasks if task.is_endpoint and not cluster.workers[task.node_id].has_session]
+    # A node may be marked down in the instant between the verdict and the client's response.
+    since = max(service.current_verdict.decided_at if service.current_verdict else 0, cluster.clock.now() - TICK_S)
+    replaced = [task for task in tasks if task.is_wanted and not task.ready and task.created_at > since]
+    accounted = len(images) + len(unnoticed) + len(replaced)
     model.log.append(f"   {cluster.clock.now():.1f} deploy {deploy.number} has succeeded")
-    if set(images) - {spec.task.container.image} or len(images) + len(unnoticed) < service.desired_replicas:
+    if set(images) - {spec.task.container.image} or accounted < service.desired_replicas:
         model.violations.append(f"rule 4: the client reports that deploy {deploy.number} is done, but it runs {images}")
 
 

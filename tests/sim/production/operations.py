@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Iterable, Sequence
 
@@ -30,9 +31,11 @@ from tests.sim.production.deploys import Deploy, follow
 from tests.sim.production.model import ADMIN, DEPLOYER, OPERATOR, SERVICE_NAMES, WEB, LiveSettings, Model, Undoable
 from tests.sim.production.project_files import with_files
 from tests.sim.production.terminal import connect
-from tests.sim.production.worker import is_bad, listening_port
+from tests.sim.production.worker import TICK_S, is_bad, listening_port
 from tests.support.images import ImageBuilder
 from tests.support.swarm_images import documents_of
+
+DETACH_TIMEOUT_S = 120.0
 
 
 def _would_publish_again(service: Service) -> bool:
@@ -284,16 +287,28 @@ class Operations(Actor):
         deploys, model = connect(self.cluster).deploys, self.model
         model.waits.pop(desired.spec.name, None)
         states: list[StackDeploy] = []
+        command = deploys.run(shop.STACK, [desired], detach=True, show=states.append, begun=deploy.begun)
+        running = asyncio.ensure_future(command)
+        await asyncio.wait([running], timeout=TICK_S)  # most return before the workers' next tick is due
+        if not running.done() and not await self.cluster.wait_until(running.done, DETACH_TIMEOUT_S):
+            await self._cancel_waiting(states[-1])
         try:
-            await deploys.run(shop.STACK, [desired], detach=True, show=states.append, begun=deploy.begun)
+            await running
         except SwarmError as error:
-            assert states and states[-1].run.events[0].kind is not DeployEventKind.REFUSED, f"rule 14: {error.message}"
+            is_refused = not states or any(event.kind is DeployEventKind.REFUSED for event in states[-1].run.events[:1])
+            assert not is_refused, f"rule 14: {error.message}"
         else:
             self.cluster.start_client(follow(self.cluster, model, states[-1], desired.spec))
         notes = [event.note for event in states[-1].run.events]
         model.excused.update(name for name in model.data_nodes if any(name in note for note in notes))
         model.log.append(f"local: CommitDeploy {desired.spec.name} {desired.spec.task.container.image} {notes}")
         return bool(notes)
+
+    async def _cancel_waiting(self, deploy: StackDeploy) -> None:
+        """Give up a deploy whose backup hangs or must wait. Nothing else may hold a detached command for long."""
+        run = deploy.run
+        assert run.backup_requests and not run.is_backed_up, f"rule 16: deploy {deploy.number} still {run.waits_for}"
+        await self._call(ADMIN, "Operations/CancelOperation", ref=f"deploy/{deploy.stack}/{deploy.number}")
 
     async def _change_live(self, caller, live: LiveSettings) -> None:
         before = self.cluster.service(WEB).spec
