@@ -70,6 +70,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "release": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
     "routes": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
+    "server": {"busybox": "busybox-static", "haproxy": "haproxy", "restic": "restic", "wg": "wireguard-tools"},
     "upgrade": {"nginx": "nginx-light"},
     "upload": {"busybox": "busybox-static", "buildah": "buildah"},
 }
@@ -89,11 +90,11 @@ def missing_programs(name: str) -> dict[str, str]:
     }
 
 
-def run(name: str, options: Sequence[str]) -> tuple[bool, list[str]]:
+def run(name: str, options: Sequence[str], environ: Mapping[str, str] | None = None) -> tuple[bool, list[str]]:
     """Run one benchmark and echo its output. Return whether it succeeded, and its result lines."""
     results: list[str] = []
     command = [sys.executable, "-u", "-m", f"scripts.bench.{name}", *options]
-    with subprocess.Popen(command, cwd=HERE.parent.parent, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(command, cwd=HERE.parent.parent, env=environ, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None, "it is a pipe"
         for line in process.stdout:
             print(line, end="", flush=True)

@@ -97,12 +97,15 @@ class SwarmpyDriver:
 
 @dataclass
 class DockerDriver:
+    """Its services name the image by ID, so that Docker does not ask a registry for it."""
+
     daemon: DockerDaemon
+    image_id: str
     networks: tuple[str, ...] = ()
 
     async def create(self, name: str, replicas: int) -> None:
         template = {
-            "ContainerSpec": {"Image": IMAGE, "Command": list(COMMAND)},
+            "ContainerSpec": {"Image": self.image_id, "Command": list(COMMAND)},
             "Networks": [{"Target": network} for network in self.networks],
         }
         body = {"Name": name, "TaskTemplate": template, "Mode": {"Replicated": {"Replicas": replicas}}}
@@ -190,7 +193,7 @@ async def prepare_docker(daemon: DockerDaemon) -> DockerDriver:
     rootfs = tar_bytes(busybox_entries())
     environ = {**os.environ, "PATH": SEARCH_PATH}
     await asyncio.to_thread(subprocess.run, command, input=rootfs, check=True, capture_output=True, env=environ)
-    return DockerDriver(daemon)
+    return DockerDriver(daemon, (await daemon.api.call("GET", f"/images/{IMAGE}/json"))["Id"])
 
 
 async def measure_swarmpy(

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.bench.processes import connect_dataplane, require, stop_on_exit
+from scripts.cluster.node import node_python
 from swarmpy.model.endpoints import ENCODER, Backend, EndpointsUpdate, HostPort, ServiceEndpoint
 from swarmpy.worker.dataplane.protocol import Hello
 
@@ -76,7 +77,7 @@ def compare(directory: Path, args: argparse.Namespace) -> dict[str, object]:
 def run_dataplane(directory: Path, services: int) -> Iterator[tuple[subprocess.Popen[bytes], Hello]]:
     """Run the data plane with `services` services of two tasks each."""
     state = directory / "state"
-    command = [sys.executable, "-m", "swarmpy.worker.dataplane", "--state-dir", str(state), "--addr", ADDRESS]
+    command = [*node_python(), "-m", "swarmpy.worker.dataplane", "--state-dir", str(state), "--addr", ADDRESS]
     process = subprocess.Popen([*command, "--dns-port", "0", "--log-level", "warning"])
     with stop_on_exit(process):
         yield process, asyncio.run(configure(state / "run" / "dataplane.sock", services))

@@ -30,6 +30,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.bench.processes import apply_endpoints, require, stop_on_exit
+from scripts.cluster.node import node_python
 from scripts.compiled_wheel import unpack
 from swarmpy.model.endpoints import (
     AppProtocol,
@@ -162,7 +163,7 @@ def start(
 def python_command(directory: Path, wheel: Path | None) -> list[str]:
     """Return a Python command that imports the project from `wheel`, if given."""
     if wheel is None:
-        return [sys.executable]
+        return node_python()
     unpack(wheel, directory / "wheel")
     return ["env", "-C", str(directory / "wheel"), sys.executable]
 

@@ -39,10 +39,18 @@ PRELOADED_VARIABLE: Final = "SWARMPY_PRELOADED"
 
 They then need a fifth of the CPU time to start, and share memory. Use it for tests, not for benchmarks.
 """
+RELEASE_VARIABLE: Final = "SWARMPY_BENCH_RELEASE"
+"""Environment variable with the directory of an unpacked archive, which nodes then run in place of this checkout."""
 STOP_TASKS: Final = ("--stop-tasks",)
 STOP_TIMEOUT_S: Final = 60.0
 READY_TIMEOUT_S: Final = 60.0
 COMMAND_TIMEOUT_S: Final = 60.0
+
+
+def node_python() -> list[str]:
+    """Return the Python command that imports the swarmpy under test."""
+    release = os.environ.get(RELEASE_VARIABLE)
+    return [f"{release}/python/bin/python3", "-I"] if release else [sys.executable]
 
 
 @dataclass(frozen=True)
@@ -166,8 +174,8 @@ class Node:
 
     def start(self) -> None:
         """Start swarmpyd, which adopts any processes left by a killed one. Call `ready` to wait until it responds."""
-        python = sys.executable if self.sources == ROOT else str(python_for(self.sources))
-        command = [python, "-m", "swarmpy.daemon", "--state-dir", str(self.state_dir), "--addr", self.address]
+        python = node_python() if self.sources == ROOT else [str(python_for(self.sources))]
+        command = [*python, "-m", "swarmpy.daemon", "--state-dir", str(self.state_dir), "--addr", self.address]
         environ = {**self.environ, processes.MARK_VARIABLE: self._mark, "SWARMPY_HOSTNAME": self.name}
         # PYTHONSAFEPATH keeps the working directory from shadowing `sources`.
         environ |= {"PYTHONPATH": str(self.sources), "PYTHONSAFEPATH": "1"}

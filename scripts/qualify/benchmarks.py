@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import platform
 import shutil
+import subprocess
+import tempfile
 from pathlib import Path
 from typing import Final
 
 from scripts.bench.__main__ import missing_programs, run
 from scripts.bench.dockers import docker_unavailable_reason
+from scripts.cluster.node import RELEASE_VARIABLE
 from scripts.qualify import figures
 from scripts.qualify.report import Outcome
+from swarmpy.provision.assembly.assembler import Assembler
+from tests.support.installations import install_release
 
 _CONDA_PEERS: Final = ("caddy", "traefik")
 
@@ -26,13 +34,21 @@ def missing_peers() -> list[str]:
     return problems
 
 
+def install_assembled_release(top: Path) -> Path:
+    """Install the archive that the tutorial's servers get, which has no compiled parts. Return its directory."""
+    install_release(asyncio.run(Assembler(os.environ, print).archive(platform.machine())).path, top)
+    subprocess.run([top / "current/bin/swarmpy", "--version"], check=True)  # the first start writes the bytecode
+    return top / "current"
+
+
 def run_benchmarks(output: Path) -> Outcome:
-    """Run the benchmarks from the checkout. Record their results only if all pass."""
+    """Run the benchmarks on the checkout's archive. Record their results only if all pass."""
+    environ = {**os.environ, RELEASE_VARIABLE: str(install_assembled_release(Path(tempfile.mkdtemp())))}
     benchmarks, lines, failures = figures.read_benchmarks(), [], []
     for benchmark in benchmarks:
         print(f"== {benchmark.command}", flush=True)
         name, *options = benchmark.command.split()
-        succeeded, found = run(name, options)
+        succeeded, found = run(name, options, environ)
         lines += found
         if not succeeded:
             failures.append(f"`{benchmark.command}` failed")

@@ -1,0 +1,111 @@
+"""The memory of a single server with the mesh, a route and backups, beside Docker Swarm with Traefik.
+
+    python -m scripts.bench server [--rounds 3]
+
+Needs root. Each side runs one container, and has a proxy with one HTTPS route. Ours has also backed up a volume. The
+result is the proportional set size (PSS) of the daemons, without the container and its shim, which are the same on both
+sides. Traefik (conda-forge) runs as a plain process; without it or Docker, the comparison is skipped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import shutil
+import subprocess
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from scripts.bench.backup import VOLUME, back_up, wait_for_trials
+from scripts.bench.containers import prepare_docker
+from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason
+from scripts.bench.idle import find_containerd_pid, memory_mb
+from scripts.bench.report import median, print_table, report
+from scripts.bench.routes import HOST, PEER_PORT, peer_commands, run_peer
+from scripts.cluster import NodeLocation, until
+from swarmpy.client import BackupMode, BackupPolicy
+from swarmpy.linux import proc
+from swarmpy.model.route import RouteSpec, TlsMode
+from swarmpy.model.spec import Mount
+from swarmpy.model.states import MountType
+from tests.support.overlay_swarm import OverlaySwarm, service
+
+SETTLE_S: Final = 15.0
+"""Longer than a node keeps its idle helper processes."""
+_MIB_PER_MB: Final = 1e6 / 2**20
+
+
+async def wait_for_https(location: NodeLocation, port: int) -> None:
+    """Wait until a proxy responds to a request, with any status."""
+    curl = ("curl", "--silent", "--insecure", "--noproxy", "*", "--resolve", f"{HOST}:{port}:{location.address}")
+    command = [*location.nsenter, *curl, f"https://{HOST}:{port}/"]
+
+    async def responds() -> bool:
+        return not (await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)).returncode
+
+    await until(responds, what="the proxy responds")
+
+
+async def settled_pss_mib(pids: Mapping[str, int]) -> dict[str, float]:
+    await asyncio.sleep(SETTLE_S)
+    return {name: memory_mb(pid)[1] * _MIB_PER_MB for name, pid in pids.items()}
+
+
+async def measure_swarmpy() -> dict[str, float]:
+    async with OverlaySwarm(1, mesh=True) as swarm:
+        (target := swarm.root / "target").mkdir()
+        await swarm.client.backups.add_target("main", str(target))
+        spec = service("db", mounts=(Mount(type=MountType.VOLUME, source=VOLUME, target="/d"),))
+        route = RouteSpec(host=HOST, port=80, tls=TlsMode.INTERNAL)
+        backup = BackupPolicy(schedule="@yearly", mode=BackupMode.LIVE)
+        await swarm.create(replace(spec, routes=(route,), backup=backup))
+        await swarm.running("db", 1)
+        await wait_for_https(swarm.manager.location, 443)
+        await back_up(swarm.client)
+        await wait_for_trials(swarm.client)
+        programs = {proc.read(pid, "comm").decode().strip(): pid for pid in swarm.manager.processes()}
+        mesh = {name: pid for name, pid in programs.items() if name == "wireguard-go"}
+        return await settled_pss_mib(swarm.manager.pids() | mesh)
+
+
+async def measure_docker() -> dict[str, float]:
+    async with DockerSwarm(1, options=()) as swarm:
+        daemon = await swarm.leader()
+        location, directory = daemon.location, daemon.socket.parent
+        docker = await prepare_docker(daemon)
+        await docker.create("db", 1)
+        command = dict(peer_commands(directory, location.address, [f"{location.address}:80"]))["traefik"]
+        with run_peer([*location.nsenter, *command], dict(os.environ)) as traefik:
+            await wait_for_https(location, PEER_PORT + 3)
+            pids = {"dockerd": daemon.pid, "containerd": find_containerd_pid(daemon.pid), "traefik": traefik}
+            return await settled_pss_mib(pids)
+
+
+def summarize(system: str, rounds: list[dict[str, float]]) -> float:
+    """Print the median of each process, and return that of their sum."""
+    print_table((system, "PSS MiB"), [(name, median([sizes[name] for sizes in rounds])) for name in rounds[0]])
+    return round(median([sum(sizes.values()) for sizes in rounds]), 1)
+
+
+async def measure(rounds: int) -> None:
+    ours, peer = summarize("swarmpy", [await measure_swarmpy() for _ in range(rounds)]), None
+    if docker_unavailable_reason() is None and shutil.which("traefik"):
+        peer = summarize("Docker Swarm", [await measure_docker() for _ in range(rounds)])
+    report("server_pss", ours, peer, "MiB")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=3)
+    rounds = parser.parse_args().rounds
+    if os.geteuid() != 0:
+        print("skipped: needs root")
+    else:
+        asyncio.run(measure(rounds))
+
+
+if __name__ == "__main__":
+    main()
