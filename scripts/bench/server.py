@@ -19,10 +19,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from scripts.bench.backup import VOLUME, back_up, wait_for_trials
+from scripts.bench.backup import back_up, wait_for_trials
 from scripts.bench.containers import prepare_docker
 from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason
 from scripts.bench.idle import find_containerd_pid, memory_mb
+from scripts.bench.move import VOLUME
 from scripts.bench.report import median, print_table, report
 from scripts.bench.routes import HOST, PEER_PORT, peer_commands, run_peer
 from scripts.cluster import NodeLocation, until
