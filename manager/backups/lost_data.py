@@ -19,7 +19,7 @@ from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model.backup import LostData
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
+from swarmpy.model.states import NodeState, VolumeAffinity
 from swarmpy.model.volume_claim import DataState, VolumeClaim
 
 JOIN_TIMEOUT_S: Final = 30.0
@@ -42,6 +42,8 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
     """Return each volume and directory that a replica has on a lost node, and how it can be recovered."""
     claims: dict[tuple[str, str], VolumeClaim] = {}
     for service in sorted(view.all(SERVICES), key=lambda service: service.name):
+        if service.spec.task.placement.volume_affinity is VolumeAffinity.NONE and service.spec.backup is None:
+            continue  # its replicas start on any node, even if they have not done so yet
         for claim in data_in_use(view, service):
             is_wanted = claim.state not in (DataState.GONE, DataState.RELEASED)
             if is_wanted and active_transfer(view, claim.source) is None and is_lost(view.get(NODES, claim.node_id)):

@@ -12,7 +12,8 @@ from swarmpy.manager.backups.restore_source import DEPLOY_TIMEOUT_S
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
 from swarmpy.model.issues import Condition
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
+from swarmpy.model.spec import Placement
+from swarmpy.model.states import NodeState, VolumeAffinity
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production.model import ADMIN, DATABASE, SECRET, WEB
@@ -151,3 +152,12 @@ async def test_a_plan_names_the_backup_and_the_replicas_and_starts_nothing(world
     assert list(response.replicas) == [f"{DATABASE}.1"]
     await world.cluster.wait(10)
     assert ("restore", DATA) not in world.target.calls
+
+
+@pytest.mark.parametrize(("affinity", "is_lost"), [(VolumeAffinity.REQUIRE, True), (VolumeAffinity.NONE, False)])
+@scenario
+async def test_a_replica_that_is_not_tied_to_its_node_has_no_lost_data(world, affinity, is_lost):
+    await world.update(placement=Placement(volume_affinity=affinity, constraints=(f"node.id=={world.home}",)))
+    await world.lose(world.home)
+    response = await world.cluster.call_restores(ADMIN, "FindLostData")
+    assert (DATA in [lost.source for lost in response.lost]) == is_lost
