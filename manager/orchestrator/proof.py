@@ -151,8 +151,9 @@ class VersionProof:
 
         The task that has proved it in another slot may only look ready, because its node has just been lost.
         """
-        retries = (task for task in self._slot_tasks(old.place) if task.restarts and not self._is_old(task))
-        return max([self.proven_at, *(self.proves_at(task) for task in retries if self.is_working(task))])
+        new = (task for task in self._slot_tasks(old.place) if self.is_working(task) and not self._is_old(task))
+        retries = (task for task in new if (last := self.last_exit(task)) and last.state is TaskState.FAILED)
+        return max([self.proven_at, *map(self.proves_at, retries)])
 
     def holds_until(self, old: Task, *, is_stop_first: bool) -> float:
         """Return the earliest wall-clock time at which an outdated task may be stopped; 0 if it may be now."""

@@ -18,7 +18,7 @@ from swarmpy.model.history import VersionOutcome
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.service import version_id
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, OmittedSettings, PortSpec, UpdateConfig
-from swarmpy.model.states import FailureAction, NodeState, TaskState, UpdateState
+from swarmpy.model.states import FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.verdict import VerdictState
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
@@ -27,6 +27,7 @@ from tests.support.store import running_store
 
 PENDING, GOOD, BAD = VerdictState
 PORT = EndpointSpec(ports=(PortSpec(target=80, published=8080),))
+START_FIRST = UpdateConfig(order=UpdateOrder.START_FIRST)
 CLOSED = (TargetPort(80),)
 
 
@@ -211,11 +212,12 @@ async def test_crashes_beside_a_task_that_has_stayed_up_write_no_verdict():
         (stalls(until_s=100), {}),
         (exits(3, when=lambda task: not task.restarts), {}),
         (exits(7, TaskState.COMPLETE), {"endpoint": EndpointSpec(), "replicas": 3}),
+        (exits(7, TaskState.COMPLETE), {"endpoint": EndpointSpec(), "update": START_FIRST}),
         (stalls(Reason.SMOKE_TEST_FAILED.value, until_s=20), {}),
         (stalls(Reason.AWAITS_EXPOSED_PORT.value, until_s=100), {}),
         (stalls(Reason.LISTENS_ELSEWHERE.value, until_s=70), {"release": ReleasePolicy(deadline_s=120)}),
     ],
-    ids=["slow start", "one exit", "busy worker", "warm-up", "exposed port", "explicit deadline"],
+    ids=["slow start", "one exit", "busy worker", "start-first worker", "warm-up", "exposed port", "explicit deadline"],
 )
 async def test_good_versions_are_not_failures(program, fields, is_update):
     async with serving_world(**fields) if is_update else new_world() as world:
