@@ -217,9 +217,8 @@ class TaskRunner:
                 self._admit(assignment)
             else:
                 before, tracked.assignment = tracked.assignment, assignment
-                is_new = not before.reports_image_volumes or before.version is not assignment.version
-                if assignment.reports_image_volumes and is_new and tracked.status.pid and self._group is not None:
-                    self._group.create_task(self._operations.adopt_image_volumes(tracked))
+                if not before.reports_image_volumes or before.version is not assignment.version:
+                    self._adopt_image_volumes(tracked)
                 is_accepted = assignment.accepts_data and not before.accepts_data
                 if is_accepted and self._starts is not None and self._group is not None:
                     self._group.create_task(self._starts.refresh(tracked))
@@ -230,6 +229,10 @@ class TaskRunner:
             if tracked is not None and not tracked.removed:
                 tracked.removed = True
                 self._on_desired_state_change(tracked)
+
+    def _adopt_image_volumes(self, tracked: TrackedTask) -> None:
+        if tracked.assignment.reports_image_volumes and tracked.status.pid and self._group is not None:
+            self._group.create_task(self._operations.adopt_image_volumes(tracked))
 
     def drain(self, settled: int, busy: Iterable[str]) -> None:
         """Record the endpoints revision that all data planes have applied, and the tasks that still
@@ -323,6 +326,7 @@ class TaskRunner:
                     state = max(tracked.status.state, TaskState.STARTING)
                     self._operations.publish(tracked, state=state, pid=found.started.pid)
                 self._watch(tracked)
+                self._adopt_image_volumes(tracked)  # the previous worker may not have finished that
         elif tracked.process is Process.RUNNING or tracked.status.state == TaskState.RUNNING:
             problem = "exit status lost: this node no longer has a record of its process"
             self._record_exit(tracked, TaskExitResult(None, self._clock.now(), problem=problem))

@@ -255,12 +255,10 @@ class ContainerExecutor:
 
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         async with self._teardown.task_lock(assignment.id):
+            # The names come first, since a successor would create empty volumes under them.
+            names = await self._image_volumes.adopt(assignment, is_running=True)
             config, root = self.image_config(assignment.id), await self._images.mounts(assignment.id)
-            try:
-                await self._refiller.record_origins(assignment, self._files(assignment.id), root)
-            except SwarmError as error:  # the data needs its name all the same; a later image gets a warning
-                _log.warning("volume_origin_not_recorded", task=assignment.id, error=error.message)
-            await self._image_volumes.adopt(assignment, is_running=True)
+            await self._refiller.record_origins(assignment, names, self._files(assignment.id), root)
             return await self._image_volumes.unnamed_paths(assignment, config.volumes if config else (), root)
 
     async def _start_created_task(self, task_id: str, pid: int) -> StartedProcess:

@@ -48,13 +48,15 @@ class ImageVolumes:
         if task.reports_image_volumes and (paths := await self.unnamed_paths(task, image.config.volumes, root)):
             raise MissingImageVolumesError(paths)
 
-    async def adopt(self, task: Assignment, *, is_running: bool) -> None:
+    async def adopt(self, task: Assignment, *, is_running: bool) -> list[str]:
         """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.
 
         An earlier volume of that name is kept under another. It wins against that of a stopped task, which is kept too.
+        Return the new names.
         """
         store = self._catalog.local
         mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
+        names = []
         for mount in filter(is_image_volume, mounts):
             anonymous = anonymous_name(task.id, normalize_path(mount.target))
             if await asyncio.to_thread(store.find, anonymous) is None:
@@ -66,6 +68,8 @@ class ImageVolumes:
                     name = other
                 await run_to_completion(asyncio.to_thread(store.give_name, anonymous, name, mount.labels, other))
             _log.info("anonymous_volume_named", task=task.id, volume=name)
+            names.append(name)
+        return names
 
 
 def _has_only_placeholders(directory: Path) -> bool:

@@ -19,7 +19,7 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.model.hook import is_hook_job, owner_name
-from swarmpy.model.image_volumes import is_image_volume, merges_new_files, volume_name
+from swarmpy.model.image_volumes import merges_new_files, volume_name
 from swarmpy.model.mounts import backed_up_mounts, normalize_path
 from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.swarm_image import is_swarm_image
@@ -38,7 +38,6 @@ from swarmpy.worker.volume import image_files
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.image_files import Comparison, VolumeFiles
 from swarmpy.worker.volume.inventory import is_plain_directory
-from swarmpy.worker.volume.store import anonymous_name
 
 _STAGING_DIR: Final = "_refill"
 _MAX_NAMES: Final = 1000
@@ -114,17 +113,13 @@ class VolumeRefiller:
             warnings += await asyncio.to_thread(lambda: list(_covered_files(volumes, targets)))
         return "; ".join(filter(None, warnings))
 
-    async def record_origins(self, task: Assignment, files: ContainerFiles, root: _Root) -> None:
-        """Record that a task's image has populated the anonymous volumes which are about to become image volumes.
-
-        Only then can they get the files of the next image.
-        """
-        for mount in filter(is_image_volume, _populated_mounts(task)):
-            name = anonymous_name(task.id, normalize_path(mount.target))
-            if await asyncio.to_thread(self._catalog.local.find, name):
-                volume = await asyncio.to_thread(self._describe, name, task, files, mount)
-                await self._list_image(volume, root)
-                await self._processes.run(partial(image_files.record_origin, volume.files))
+    async def record_origins(
+        self, task: Assignment, names: Collection[str], files: ContainerFiles, root: _Root
+    ) -> None:
+        """Record that a running task's image has populated these volumes, so they can get the files of the next."""
+        for volume in (one for one in await self._volumes(task, files) if one.name in names):
+            await self._list_image(volume, root)
+            await self._processes.run(partial(image_files.record_origin, volume.files))
 
     async def _refill(self, volume: _PopulatedVolume, root: _Root) -> str:
         found = await self._compare(volume)
@@ -209,18 +204,17 @@ class VolumeRefiller:
 
     async def _volumes(self, task: Assignment, files: ContainerFiles) -> list[_PopulatedVolume]:
         """Return the existing volumes of a service task that its image populates, and that are on the node's disk."""
-        found = [await asyncio.to_thread(self._find, task, files, mount) for mount in _populated_mounts(task)]
+        mounts = () if task.local else backed_up_mounts(task.version.task)
+        populated = [one for one in mounts if one.options.get("nocopy") != "true" and "subpath" not in one.options]
+        found = [await asyncio.to_thread(self._find, task, files, mount) for mount in populated]
         return [volume for volume in found if volume is not None]
 
     def _find(self, task: Assignment, files: ContainerFiles, mount: Mount) -> _PopulatedVolume | None:
-        store, name = self._catalog.local, expand(mount.source, task, self._node())
+        store, version = self._catalog.local, task.version
+        name, path = expand(mount.source, task, self._node()), normalize_path(expand(mount.target, task, self._node()))
         if (volume := store.find(name)) is None or not is_plain_directory(store, volume):
             return None
-        return self._describe(name, task, files, mount)
-
-    def _describe(self, name: str, task: Assignment, files: ContainerFiles, mount: Mount) -> _PopulatedVolume:
-        version, path = task.version, normalize_path(expand(mount.target, task, self._node()))
-        service, data = owner_name(version.name), self._catalog.local.data_dir(name)
+        service, data = owner_name(version.name), store.data_dir(name)
         key = sha256(f"{service}\0{path}".encode()).hexdigest()[:16]  # services that share it have other images
         return _PopulatedVolume(
             name,
@@ -231,11 +225,6 @@ class VolumeRefiller:
             is_refilled=name.startswith(volume_name(version.labels.get(STACK_LABEL, ""), service, path)),
             merges=merges_new_files(mount) or is_swarm_image(version.task.container.image),
         )
-
-
-def _populated_mounts(task: Assignment) -> list[Mount]:
-    mounts = () if task.local else backed_up_mounts(task.version.task)
-    return [mount for mount in mounts if mount.options.get("nocopy") != "true" and "subpath" not in mount.options]
 
 
 def _covered_files(volumes: Sequence[_PopulatedVolume], targets: Collection[str]) -> Iterator[str]:

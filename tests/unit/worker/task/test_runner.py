@@ -274,6 +274,12 @@ async def test_running_task_is_adopted() -> None:
         assert (harness.status().state, harness.status().ready, harness.status().pid) == (TaskState.RUNNING, True, 9)
 
 
+async def test_naming_of_volumes_is_repeated_after_a_restart() -> None:
+    reporting = msgspec.structs.replace(assignment(), reports_image_volumes=True)
+    async with runner_harness(record(TaskState.RUNNING, assignment=reporting), a=FOUND) as harness:
+        assert harness.executor.calls == ["adopt a", "name the volumes of a"]
+
+
 async def test_nothing_happens_to_a_recovered_task_before_the_inventory() -> None:
     async with runner_harness(record(TaskState.READY), a=FOUND) as harness:
         assert harness.executor.calls == ["adopt a"]
