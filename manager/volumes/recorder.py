@@ -63,7 +63,12 @@ class VolumeClaimRecorder:
         if report is None:
             self._volumes.pop(node_id, None)
             return
-        self._volumes[node_id] = report
+        before, self._volumes[node_id] = self._volumes.get(node_id), report
+        if report.copies.keys() - (before.copies.keys() if before else ()):
+            # A running task's anonymous volume may have become an image volume, which does not change the task's row.
+            view = self._store.view()
+            running = (task for task in view.find(TASKS, "node_id", node_id) if task.state is TaskState.RUNNING)
+            self._tasks.update(task.id for task in running if task.is_wanted and _has_local_mounts(view, task))
         self._nodes.update((node_id, *self._dependent_nodes))
         self._has_work.set()
 

@@ -38,7 +38,7 @@ class Project:
         self.stack, self.order = stack, "stop-first"
         self.swarm, self.registry, self.file, self.cli = swarm, registry, file, swarm.nodes[0].cli
 
-    async def deploy(self, release, volumes, *, replicas=1, keys=""):
+    async def deploy(self, release, volumes, *, replicas=1, keys="", status=0):
         files = [directory("app"), Entry("app/code", b"%d" % release), Entry("app/settings", b"default")]
         files += [
             *map(directory, ("srv", "srv/uploads", "srv/vendor")),
@@ -47,7 +47,9 @@ class Project:
         ]
         self.registry.add("acme/app", str(release), busybox_image(files=files, Volumes={path: {} for path in volumes}))
         self.file.write_text(FILE % (release, replicas, self.order, keys))
-        return await self.cli("stack", "deploy", "-c", str(self.file), self.stack, check=False)
+        done = await self.cli("stack", "deploy", "-c", str(self.file), self.stack, check=False)
+        assert done.status == status, done.out + done.err
+        return done
 
     async def sh(self, script, slot=1):
         return (await self.cli("service", "exec", f"{self.stack}_app.{slot}", "sh", "-c", script)).out.strip()
@@ -71,17 +73,17 @@ async def project(registry, tmp_path):
 
 
 async def test_each_replica_keeps_its_data(project):
-    assert (await project.deploy(1, ["/data", "/tmp"])).status == 0
+    await project.deploy(1, ["/data", "/tmp"])
     hostname = await project.sh("echo one >/data/rows; hostname")
     assert (await project.service()).image_volumes == ("/data",)
-    assert (await project.deploy(2, ["/data"], replicas=3)).status == 0
+    await project.deploy(2, ["/data"], replicas=3)
     await project.sh("echo three >/data/rows", slot=3)
     await project.cli("stack", "rm", "s")
-    assert (await project.deploy(3, ["/data"], replicas=3)).status == 0
+    await project.deploy(3, ["/data"], replicas=3)
     assert [await project.sh("cat /data/rows; true", slot) for slot in (1, 2, 3)] == ["one", "", "three"]
     assert await project.sh("hostname") == hostname
-    refused = await project.deploy(3, ["/data"], keys="volumes: ['named:/data']")
-    assert refused.status == 1 and "would start with the new, empty volume s_named" in refused.err
+    refused = await project.deploy(3, ["/data"], keys="volumes: ['named:/data']", status=1)
+    assert "would start with the new, empty volume s_named" in refused.err
 
 
 async def test_new_files_are_served_or_reported(project):
@@ -130,8 +132,8 @@ async def test_build_that_changes_what_its_entrypoint_has_copied_is_reported(pro
 
 async def test_volume_that_was_mounted_at_the_wrong_path_does_not_replace_the_data(project):
     await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db']")
-    refused = await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db/data']")
-    assert refused.status == 1 and "give the volume `name: s_app-data-" in refused.err
+    refused = await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db/data']", status=1)
+    assert "give the volume `name: s_app-data-" in refused.err
 
 
 async def test_named_volume_is_reported_but_never_refilled(project):
@@ -142,7 +144,7 @@ async def test_named_volume_is_reported_but_never_refilled(project):
 
 
 async def test_scratch_volume_turns_no_protection_off(project):
-    assert (await project.deploy(1, ["/tmp", "/var/log/app"], keys="volumes: [/var/cache]")).status == 0
+    await project.deploy(1, ["/tmp", "/var/log/app"], keys="volumes: [/var/cache]")
     service = await project.service()
     assert (service.image_volumes, service.update_policy.failure_action) == ((), FailureAction.ROLLBACK)
 
@@ -168,9 +170,9 @@ async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(proje
 async def test_hook_has_the_new_code_and_the_replicas_data(project):
     keys = "x-swarmpy: {before_update: {command: [sh, -c, 'cat /app/code >>/data/migrations']}}"
     for release in (1, 2):
-        assert (await project.deploy(release, ["/app", "/data"], keys=keys)).status == 0
+        await project.deploy(release, ["/app", "/data"], keys=keys)
     await project.cli("stack", "rm", "s")
-    assert (await project.deploy(2, ["/app", "/data"], keys=keys)).status == 0
+    await project.deploy(2, ["/app", "/data"], keys=keys)
     assert await project.sh("cat /data/migrations") == "122"
     assert (await project.cli("service", "run", "s_app", "--", "cat", "/data/migrations")).out == "122"
 
@@ -179,8 +181,8 @@ async def test_failed_import_into_an_image_volume_is_reported(project):
     script = "[ -e /data/PG_VERSION ] || { echo 1 >/data/PG_VERSION; exit 1; }; exec httpd -f -p 80"
     check = "healthcheck: {test: 'netstat -ltn | grep :80', interval: 200ms}"
     keys = "\n    ".join((f"entrypoint: [sh, -c, '{script}']", "stop_signal: SIGKILL", check))
-    failed = await project.deploy(1, ["/data"], keys=keys)
-    assert failed.status == 1 and "may be half initialized" in failed.err
+    failed = await project.deploy(1, ["/data"], keys=keys, status=1)
+    assert "may be half initialized" in failed.err
     assert "data_half_initialized" in {one.condition for one in await project.swarm.client.cluster.issues()}
 
 
@@ -212,6 +214,6 @@ async def test_volumes_of_the_last_release_keep_their_data(registry, tmp_path):
         assert await wait_for_tasks(cluster, "s1_app", 1) == tasks
         for replicas, project in projects.items():
             deployed = await project.deploy(2, ["/data"], replicas=2)
-            assert deployed.status == 0, deployed.err
             assert await project.sh("cat /app/code /data/rows", slot=replicas) == "2old", deployed.err
+        assert deployed.err.count("s2_app-") == 4, "the backup before an update knows each replica's volumes"
         assert named.source in (await node.cli("volume", "ls", "-q")).out.split()
