@@ -18,12 +18,15 @@ from swarmpy.stack.files.paths import is_remote_context
 
 @dataclass(frozen=True)
 class StoredImage:
-    """An image for one platform in a builder's storage. Its size is 0 if that is unknown."""
+    """An image for one platform in a builder's storage.
+
+    `uncompressed_bytes` is its size, if the builder is known to store it uncompressed, and otherwise 0.
+    """
 
     id: str
     config: ImageConfig
     has_tag: bool = True
-    size_bytes: int = 0
+    uncompressed_bytes: int = 0
 
 
 @dataclass(frozen=True)

@@ -81,18 +81,26 @@ class DockerBuilder:
         return list(found.values())
 
     async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
-        skip = set(image.config.diff_ids) - set(diff_ids)
-        # The daemon compresses slowly, so a whole image is saved, if there is space for that and the packed layers.
-        prefers_save = not skip and 0 < 2 * image.size_bytes < shutil.disk_usage(directory).free
         # A push needs a temporary tag, and Docker deletes an image along with its last tag.
-        if not prefers_save and image.has_tag and await self._is_local():
+        if image.has_tag and await self._is_local():
+            if _is_saving_faster(image, diff_ids, directory):
+                # The push remains if the daemon lacks space for its own copy, or if a snap cannot write the file.
+                with contextlib.suppress(SwarmError):
+                    return await self._export_by_save(image, diff_ids, directory)
             layers = await self._export_by_push(image, diff_ids, directory)
             if layers.keys() >= set(diff_ids):
                 return layers
-        archive = directory / "image.tar"
-        await self._docker.capture("save", f"--output={archive}", "--", image.id)
-        packed, _ = await asyncio.to_thread(read_archive, archive, directory, skip)
-        await asyncio.to_thread(archive.unlink)
+        return await self._export_by_save(image, diff_ids, directory)
+
+    async def _export_by_save(
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path
+    ) -> Mapping[str, PackedLayer]:
+        archive, skip = directory / "image.tar", set(image.config.diff_ids) - set(diff_ids)
+        try:
+            await self._docker.capture("save", f"--output={archive}", "--", image.id)
+            packed, _ = await asyncio.to_thread(read_archive, archive, directory, skip)
+        finally:
+            await asyncio.to_thread(archive.unlink, missing_ok=True)
         return packed.layers
 
     async def _is_local(self) -> bool:
@@ -147,4 +155,11 @@ class DockerBuilder:
         rootfs = {"type": "layers", "diff_ids": (found.get("RootFS") or {}).get("Layers") or []}
         raw = json.dumps({**config, "config": found.get("Config") or {}, "rootfs": rootfs}, sort_keys=True)
         tags = found.get("RepoTags") or ()
-        return StoredImage(found["Id"], parse_config(raw.encode()), bool(tags), found.get("Size", 0)), tags
+        uncompressed_bytes = 0 if "Descriptor" in found else found.get("Size", 0)  # containerd's store compresses
+        return StoredImage(found["Id"], parse_config(raw.encode()), bool(tags), uncompressed_bytes), tags
+
+
+def _is_saving_faster(image: StoredImage, diff_ids: Collection[str], directory: Path) -> bool:
+    """Return whether a push would compress the whole image, and there is space for its archive and packed layers."""
+    is_whole = set(diff_ids) >= set(image.config.diff_ids)
+    return is_whole and 0 < 2 * image.uncompressed_bytes < shutil.disk_usage(directory).free
