@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 NODE_TIMEOUT_S: Final = 2.0
+DIGEST_TIMEOUT_S: Final = 30.0
+"""Longer, because a service whose digest stays unknown gets its tag's current image."""
 MAX_ASKED_NODES: Final = 50
 
 
@@ -46,7 +48,7 @@ async def digests_on_nodes(client: Client, tag: str, node_ids: Collection[str] |
 
     async def digest_on(node_id: str) -> str | None:
         try:
-            async with asyncio.timeout(NODE_TIMEOUT_S):
+            async with asyncio.timeout(DIGEST_TIMEOUT_S):
                 return (await client.on_node(node_id).images.get(tag)).image.digest
         except SwarmError as error:
             return "" if error.code is Code.NOT_FOUND else None
