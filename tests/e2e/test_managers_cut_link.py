@@ -33,7 +33,8 @@ async def test_a_manager_that_is_cut_off_from_the_leader_serves_commands_and_run
         async def streams_logs() -> bool:
             return "hello" in await output("service", "logs", "web")
 
-        await until(bridge_leads, what="the follower reads that the third manager is the leader")
+        # A transfer of leadership that fails is retried only after 30 s.
+        await until(bridge_leads, what="the follower reads that the third manager is the leader", deadline_s=180)
         await follower.cli(
             *("service", "create", "--name=web", "--detach", f"--constraint=node.hostname=={follower.name}"),
             *("--process", "sh", "-c", "echo hello; exec sleep 9999"),
