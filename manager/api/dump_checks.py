@@ -42,7 +42,7 @@ def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:
     versions = kept_versions(view, service)
     new = list(takewhile(lambda version: not has_new_image_for_data(version.spec, service.spec), versions))
     good = next((version for version in versions if version.outcome is VersionOutcome.COMPLETED), None)
-    if good is None or good in new:
+    if good is None or not has_new_image_for_data(good.spec, service.spec):  # as after a rollback
         return
     first, stack = new[-1].number, service.stack
     deploys = (deploy for deploy in stack_deploys(view, stack) if _has_written(deploy, service.name, first))
