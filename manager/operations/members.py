@@ -126,9 +126,12 @@ class Members:
         return missing.issubset(override.missing) and not has_returned
 
     def _was_ready_after(self, task: Task, at: float) -> bool:
-        """A task that has kept running while its node was cut off returns with that node, without a new status."""
+        """A task that has kept running while its node was cut off returns with that node, without a new status.
+
+        A task that became ready just before `at` may have counted as missing only because it was not trusted yet.
+        """
         node = self._view().get(NODES, task.node_id) if task.is_endpoint else None
-        return task.ready_since > at or (node is not None and node.updated_at > at)
+        return task.ready_since > max(at - STATUS_REPORT_S, 0.0) or (node is not None and node.updated_at > at)
 
 
 def serving_members(view: StoreView, tasks: Iterable[Task]) -> Iterator[tuple[Service, list[Task]]]:
