@@ -73,10 +73,12 @@ class DataObserver(TaskObserver):
 
     def _check_hostname(self, process: Process, volume: str) -> None:
         """An imported archive has only files, and does not say who wrote them."""
+        write = self.lineage.on_disk(process.node, volume)
         if not cluster_spec(self.cluster.store.view()).has_safe_defaults:
+            if write in self._authors:
+                self._authors[write] = process.hostname  # the safe defaults adopt the name that a replica has then
             return
         beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
-        write = self.lineage.on_disk(process.node, volume)
         author = self._authors.get(write, process.hostname)
         if sum(other.hostname == process.hostname for other in beside) > 1:
             self._report(f"rule 18: two tasks use {volume} as {process.hostname}")

@@ -105,6 +105,7 @@ class Model:
     waiver: the exceptions from rule 3 that `service proceed` has made.
     is_restoring_state: whether the swarm is just returning to an earlier state.
     undoable: the latest deploy that changed a service, until `stack rollback` has undone it.
+    is_build_overtaken: whether a deploy has begun since the slow build started.
     archives: by the id of an import, the last write in its archive.
     corrupt_writes: a task crashes if its volume has one of these. `good_backup` is the id of an earlier backup.
     disturbed: the ids of the transfers that have a reason to fail.
@@ -128,6 +129,7 @@ class Model:
     waiver: Waiver = field(default_factory=lambda: Waiver(QUORUM))
     is_restoring_state: bool = False
     undoable: Undoable | None = None
+    is_build_overtaken: bool = False
     archives: dict[str, int] = field(default_factory=dict)
     corrupt_writes: set[int] = field(default_factory=set)
     good_backup: str = ""

@@ -23,6 +23,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, OmittedSettings, ServiceSpec, UpdateConfig
 from swarmpy.model.states import Defaults, FailureAction, UpdateState
 from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.template import lasting_template
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.actor import Actor, operation
@@ -47,7 +48,6 @@ class Operations(Actor):
     def __init__(self, cluster: SimulatedCluster, model: Model, rng: random.Random) -> None:
         super().__init__(cluster, model, rng)
         self._building: Deploy | None = None
-        self._is_overtaken = False
 
     async def create_stack(self, specs: Sequence[ServiceSpec] = tuple(map(shop.initial_spec, SERVICE_NAMES))) -> None:
         await self._call(ADMIN, "CreateSecret", spec=self._secret())
@@ -97,7 +97,7 @@ class Operations(Actor):
     async def build_slowly(self) -> None:
         """Start a deploy or, if one is building, let it begin. It must lose if another has begun meanwhile."""
         if self._building is None:
-            self._building, self._is_overtaken = await Deploy.start(self.cluster, DEPLOYER), False
+            self._building, self.model.is_build_overtaken = await Deploy.start(self.cluster, DEPLOYER), False
             return
         deploy, self._building, is_refused = self._building, None, False
         try:
@@ -107,7 +107,7 @@ class Operations(Actor):
             if error.code is not Code.OUT_OF_SEQUENCE:
                 raise
             is_refused = True
-        assert is_refused == self._is_overtaken, "rule 1: the deploy that started later did not win"
+        assert is_refused == self.model.is_build_overtaken, "rule 1: the deploy that started later did not win"
 
     @operation(1)
     async def deploy_again(self) -> None:
@@ -208,7 +208,8 @@ class Operations(Actor):
         image = after.spec.task.container.image
         assert image in [spec.task.container.image for spec in targets], f"rule 4: after its rollback, it has {image}"
         if not step.skip_reason:
-            assert before.spec.task == deploy.after.spec.task, "rule 1: a stack's rollback discarded a later version"
+            is_same = lasting_template(before.spec) == lasting_template(deploy.after.spec)  # a restart loses nothing
+            assert is_same, "rule 1: a stack's rollback discarded a later version"
             self.model.waits[after.name] = Convergence(after)
             self.model.excused.update(one for one in self.model.data_nodes if one in " ".join(step.warnings))
             self._check_undo(before, step.warnings)
@@ -262,7 +263,7 @@ class Operations(Actor):
         for volume in self.model.volumes_of(self.cluster, spec.name):
             if caller is DEPLOYER or is_bad(spec.task.container.image):  # a constraint, or a dump's loader that fails
                 self.model.disturb(self.cluster, volume)
-        deploy, self._is_overtaken = await Deploy.start(self.cluster, caller), True
+        deploy, self.model.is_build_overtaken = await Deploy.start(self.cluster, caller), True
         is_staged = caller is ADMIN and number % 2 == 0  # the leader needs a stored token to act for the deployer
         await deploy.begin(spec.name, is_partial=True, is_staged=is_staged)
         before = self.cluster.service(spec.name)
