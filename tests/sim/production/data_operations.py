@@ -7,6 +7,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import BACKUP_TARGETS
+from swarmpy.model.backup_policy import BackupMode
 from swarmpy.model.backup_target import TargetAccess, TargetCredentials
 from swarmpy.model.issues import Condition
 from swarmpy.model.spec import ServiceMode
@@ -92,7 +93,7 @@ class DataOperations(Actor):
 
     async def restore_volume(self, volume: str, *, node: str = "", backup: str = "") -> VolumeTransfer | None:
         home = self.model.lineage.newest[volume].node
-        may_refuse = self._has_obstacle(volume, node or home)
+        may_refuse = self._has_obstacle(volume, node or home) or (not backup and self._would_upgrade(volume))
         fields = {"volumes": self.model.kept_with(volume), "node": node, "backup": backup}
         return await self._start("Restores/RestoreVolumes", volume, may_refuse, **fields)
 
@@ -200,6 +201,14 @@ class DataOperations(Actor):
         is_excluded = node == MANAGER and any(spec.task.placement.constraints for spec in specs)
         has_other_copy = self.model.gave_up_data and volume in self.cluster.workers[node].volumes
         return is_busy or is_closed or is_excluded or has_other_copy
+
+    def _would_upgrade(self, volume: str) -> bool:
+        """Return whether a dump would be loaded into an unproven new image, which needs its backup's id."""
+        service = self.cluster.service(self.model.database)
+        spec, previous = service.spec, service.previous_spec or service.spec
+        is_dumped = volume == DATA and spec.backup is not None and spec.backup.mode is BackupMode.DUMP
+        is_new = spec.task.container.image != previous.task.container.image
+        return is_dumped and is_new and not (service.current_verdict and service.current_verdict.is_proven)
 
     def _is_broken(self, volume: str) -> bool:
         """Return whether the service cannot start, so that it could not load a dump either."""

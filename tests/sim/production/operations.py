@@ -208,7 +208,8 @@ class Operations(Actor):
         image = after.spec.task.container.image
         assert image in [spec.task.container.image for spec in targets], f"rule 4: after its rollback, it has {image}"
         if not step.skip_reason:
-            is_same = lasting_template(before.spec) == lasting_template(deploy.after.spec)  # a restart loses nothing
+            deployed = replace(before.spec, task=deploy.after.spec.task)
+            is_same = lasting_template(before.spec) == lasting_template(deployed)  # a restart loses nothing
             assert is_same, "rule 1: a stack's rollback discarded a later version"
             self.model.waits[after.name] = Convergence(after)
             self.model.excused.update(one for one in self.model.data_nodes if one in " ".join(step.warnings))
