@@ -132,8 +132,8 @@ def judge_service(
     if last.outcome in (VersionOutcome.FAILED, VersionOutcome.PAUSED):
         return ServiceResult(DeployResult.FAILED, f"{service.name}: {last.message}")
     is_first = service.created_at >= deploy.created_at and last.number == 1  # its outcome proves nothing
-    is_good = last.verdict is not None and last.verdict.state is VerdictState.GOOD
-    if last.outcome is VersionOutcome.COMPLETED and (is_good or not is_first):
+    is_good = not is_first if last.verdict is None else last.verdict.state is VerdictState.GOOD
+    if last.outcome is VersionOutcome.COMPLETED and is_good:
         return _SUCCEEDED
     return _replaced(view, deploy, service, versions[len(own)])
 
