@@ -41,10 +41,15 @@ class Run(msgspec.Struct, frozen=True):
 
 def run_of(report: Report, now_s: float) -> Run:
     stages = {
-        stage: StageResult(outcome.headline, tuple(line.replace(f"{ROOT}/", "") for line in outcome.failures))
+        stage: StageResult(outcome.headline, tuple(map(_shortened, outcome.failures)))
         for stage, outcome in report.all_outcomes().items()
     }
     return Run(__version__, report.commit, report.seed, int(now_s), stages)
+
+
+def _shortened(failure: str) -> str:
+    """The whole message stays in the report. It may quote a command's output, with the paths of that machine."""
+    return failure.replace(f"{ROOT}/", "")[: 2 * _MAX_FAILURE_LENGTH]
 
 
 def read_runs() -> list[Run]:
