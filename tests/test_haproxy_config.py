@@ -14,7 +14,6 @@ print(render_config([Listener("0.0.0.0", 80, False), Listener("::", 443, True)],
 """
 
 
-@pytest.mark.slow
 @pytest.mark.needs("git-history")
 def test_an_upgrade_from_the_last_release_does_not_restart_haproxy(tmp_path):
     """Any edit restarts it and fails requests, even that of a comment or of a name in the Lua script."""
