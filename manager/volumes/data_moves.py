@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
@@ -97,7 +97,7 @@ def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) ->
 
     if spec.task.placement == confined.task.placement:
         return []
-    found = [data.claim.location for data in replica_data(view, spec) if is_ruled_out(data.claim.node_id)]
+    found = [location for node_id, location in _data_locations(view, spec) if is_ruled_out(node_id)]
     service, mounts = _named(view, spec.name), local_mounts(with_known_volumes(view, spec).task)
     has_opted_out = spec.task.placement.volume_affinity is VolumeAffinity.NONE
     if service is not None and spec.mode.kind is ModeKind.GLOBAL and mounts and not has_opted_out:
@@ -105,6 +105,23 @@ def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) ->
         nodes = (view.get(NODES, task.node_id) for task in tasks if task.is_wanted and is_ruled_out(task.node_id))
         found += [f"{mounts[0].source} on node {node.name}" for node in nodes if node is not None]
     return found
+
+
+def _data_locations(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, str]]:
+    """Yield the id of each node that has the replicas' newest data or is receiving it, with a description."""
+    claims = [data.claim for data in replica_data(view, spec)]
+    for claim in claims:
+        other = claim.other_copy
+        if other is not None and other.is_newer and (holder := view.get(NODES, other.node_id)) is not None:
+            yield holder.id, f"{claim.label} on node {holder.name}"
+        else:
+            yield claim.node_id, claim.location
+    # A volume that was removed, or never used, has no claim until its transfer is committed.
+    sources = {one.source for one in claims} | {one.source for one in local_mounts(spec.task)}
+    for transfer in view.all(VOLUME_TRANSFERS):
+        if not (transfer.is_committed or transfer.is_canceled or transfer.error):
+            for volume in sorted(sources.intersection(transfer.volumes)):
+                yield transfer.node_id, f"volume {volume} on its way to node {transfer.node_name}"
 
 
 def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> list[str]:

@@ -18,8 +18,8 @@ from swarmpy.model.states import VolumeAffinity as Affinity
 from swarmpy.model.volume_transfer import TransferStep, VolumeTransfer
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
-from tests.sim.production.cluster import NODE_NAMES, simulated_cluster
-from tests.sim.production.model import ADMIN, DATABASE, QUORUM, Model
+from tests.sim.production.cluster import MANAGER, NODE_NAMES, simulated_cluster
+from tests.sim.production.model import ADMIN, DATABASE, DEPLOYER, QUORUM, Model
 from tests.sim.production.operations import Operations
 from tests.sim.production.rules import TaskObserver
 from tests.sim.production.virtual_time import VirtualTimeLoop
@@ -450,3 +450,47 @@ async def test_a_dry_run_chooses_a_node_and_names_the_replicas(world: World) -> 
     response = await world.cluster.call_transfers(ADMIN, "MoveVolume", name=DATA, dry_run=True)
     assert (from_proto(response.transfer, VolumeTransfer).node_id, response.replicas) == (world.third, ["shop_db.1"])
     assert not world.cluster.store.view().all(VOLUME_TRANSFERS)
+
+
+async def place_data(world: World, node: str) -> None:
+    if world.nodes_of(DATABASE) != [node]:
+        await world.move(to_node=node)
+        await world.ended()
+
+
+async def update_as_deployer(world: World) -> None:
+    old = world.cluster.service(DATABASE)
+    task = replace(old.spec.task, container=replace(old.spec.task.container, image=shop.image(1)))
+    spec = to_proto(replace(old.spec, task=task))
+    await world.cluster.call(DEPLOYER, "UpdateService", service_id=old.id, version=old.version, spec=spec)
+
+
+@pytest.mark.parametrize("step", [TransferStep.COPYING, TransferStep.SYNCING])
+@scenario
+async def test_a_deployer_is_refused_while_the_data_moves_to_a_manager(world: World, step: TransferStep) -> None:
+    await place_data(world, "w1")
+    await world.move(to_node=MANAGER)
+    await world.until(lambda: world.transfer.step is step)
+
+    with pytest.raises(SwarmError, match="volume shop_data on its way to node m1, a manager"):
+        await update_as_deployer(world)
+
+    assert not (await world.ended()).error
+    await world.assert_runs_with_every_write(MANAGER)
+
+
+@pytest.mark.parametrize(("old", "new"), [(MANAGER, "w1"), ("w1", MANAGER)])
+@scenario
+async def test_a_deployer_is_judged_by_the_newest_copy_after_a_forgotten_move(world: World, old: str, new: str) -> None:
+    await world.update(placement=Placement(volume_affinity=Affinity.REQUIRE))
+    await place_data(world, old)
+    snapshot = world.cluster.store.snapshot()
+    await place_data(world, new)
+    await world.cluster.restore_state(snapshot)
+    await world.cluster.wait(3)
+
+    if new == MANAGER:
+        with pytest.raises(SwarmError, match="volume shop_data on node m1, a manager"):
+            await update_as_deployer(world)
+    else:
+        await update_as_deployer(world)

@@ -69,9 +69,10 @@ class Actor:
         return await self._call(caller, "UpdateService", may_refuse=self._is_barred(caller, spec.name), **fields)
 
     def _is_barred(self, caller: Principal, *services: str) -> bool:
-        """A deployer may not run tasks on a manager, nor part them from their data there."""
+        """A deployer may not run tasks on a manager, nor part them from data that is there or on its way there."""
         volumes = (volume for name in services for volume in self.model.volumes_of(self.cluster, name))
-        on_manager = self.cluster.workers[MANAGER].volumes
+        incoming = (one.volumes for one in self.cluster.transfers() if one.node_id == MANAGER and not one.error)
+        on_manager = set(self.cluster.workers[MANAGER].volumes).union(*incoming)
         has_data = (one in on_manager or self.model.lineage.newest[one].node == MANAGER for one in volumes)
         return caller.user == DEPLOYER.user and any(has_data)
 

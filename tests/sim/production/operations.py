@@ -262,7 +262,7 @@ class Operations(Actor):
     async def _deploy(self, caller, spec: ServiceSpec) -> None:
         number, spec = self.model.next_number(), await with_files(self.cluster, self.model, spec)
         for volume in self.model.volumes_of(self.cluster, spec.name):
-            if caller is DEPLOYER or is_bad(spec.task.container.image):  # a constraint, or a dump's loader that fails
+            if is_bad(spec.task.container.image):  # a dump's loader would fail
                 self.model.disturb(self.cluster, volume)
         deploy, self.model.is_build_overtaken = await Deploy.start(self.cluster, caller), True
         is_staged = caller is ADMIN and number % 2 == 0  # the leader needs a stored token to act for the deployer
