@@ -165,7 +165,10 @@ class DataObserver(TaskObserver):
                 TransferKind.MOVE,
                 transfer.old_node_id,
             )
-            is_first = transfer.step is not TransferStep.COPYING or transfer.id in self._model.older_than_restarts
+            # A transfer can be aborted after it has given way, and the restart's order cannot be taken back then.
+            is_aborted_early = bool(transfer.error) and not transfer.stopped and not transfer.is_committed
+            gives_way = transfer.step is TransferStep.COPYING or is_aborted_early
+            is_first = not gives_way or transfer.id in self._model.older_than_restarts
             if is_involved and is_first:
                 self._report(f"rule 15: {worker.name} was restarted during the {transfer.kind} of {transfer.name}")
 

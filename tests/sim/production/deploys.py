@@ -50,8 +50,11 @@ async def follow(cluster: SimulatedCluster, model: Model, deploy: StackDeploy, s
         model.log.append(f"   deploy {deploy.number} has failed: {error.message}")
         return
     service = cluster.service(spec.name)
-    images = [process.image for process in cluster.serving(spec.name)]
     tasks = cluster.store.view().find(TASKS, "service_id", service.id)
+    # A deploy does not wait for replaced tasks to drain, and a node between two sessions gets the order a moment late.
+    draining = {task.id for task in tasks if not task.is_wanted}
+    serving = cluster.serving(spec.name)
+    images = [one.image for one in serving if one.id not in draining or cluster.workers[one.node].has_session]
     unnoticed = [task for task in tasks if task.is_endpoint and not cluster.workers[task.node_id].has_session]
     # A node may be marked down in the instant between the verdict and the client's response.
     since = max(service.current_verdict.decided_at if service.current_verdict else 0, cluster.clock.now() - TICK_S)
