@@ -81,7 +81,10 @@ def locate(
             others = (claim for key in (slot, ANY_SLOT) for claim in claims_by(view, "source", slot_key(source, key)))
             inherited = [claim for claim in others if is_orphaned(view, claim)]
             if history:
-                inherited = _of_successors(history, inherited)
+                # With no copy of its own left, the claim that led to a successor may have been deleted with its volume.
+                has_copy = any(claim.has_data for claim in history)
+                later = [] if has_copy else [claim for claim in inherited if claim.used_at > history[0].used_at]
+                inherited = _of_successors(history, inherited) + later
             elif not inherited and any(map(has_one_slot, named)):
                 inherited = [claim for claim in claims_by(view, "service", service) if claim.source == source]
         found[source] = Location(newest_first({claim for claim in (*history, *inherited) if claim.has_data}), history)

@@ -15,7 +15,7 @@ from swarmpy.manager.store.tables import BACKUPS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.hostnames import can_store_hostnames, claimed_hostname
-from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned
+from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate
 from swarmpy.manager.volumes.reports import with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claims_on, current_claims, volume_users
 from swarmpy.model import features
@@ -140,6 +140,7 @@ def repoint(
     elsewhere.difference_update(map(_key, others))
     newest = {_key(claim): claim for claim in claims if _key(claim) not in elsewhere}
     named = {_key(claim): claim for claim in claims if claim.node_id == old_node_id}
+    named |= {key: found for key, claim in newest.items() if (found := _inherited_claim(tx, claim, old_node_id))}
     for claim in claims:
         if _key(claim) in newest and claim.node_id != node.id:
             _put(tx, replace(claim, is_superseded=True, is_pinned=False))
@@ -186,6 +187,13 @@ def restore_hostname(tx: Transaction, volume: str, node_id: str, hostname: str) 
 
 def _key(claim: VolumeClaim) -> tuple[str, int, str]:
     return claim.service, claim.slot, claim.source
+
+
+def _inherited_claim(view: StoreView, claim: VolumeClaim, node_id: str) -> VolumeClaim | None:
+    """Return the claim from which a slot inherits its data on a node, if it has yet to run on that copy."""
+    location = locate(view, *claim.owner, (claim.source,))[claim.source]
+    is_inherited = location.copies and location.own is None and location.copies[0].node_id == node_id
+    return location.copies[0] if is_inherited else None
 
 
 def _after_assigned_tasks(claim: VolumeClaim, users: Collection[VolumeUser]) -> float:

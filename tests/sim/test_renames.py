@@ -5,10 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.manager.backups.coverage import data_in_use
+from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.volumes.users import data_nodes
 from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.spec import Placement
-from swarmpy.model.states import Availability
+from swarmpy.model.states import Availability, Defaults, VolumeAffinity
 from tests.sim.production.model import ADMIN, DATABASE, initial_spec
 from tests.sim.test_transfers import DATA, World, scenario
 
@@ -59,3 +61,39 @@ async def test_data_that_went_missing_under_an_earlier_name_does_not_block_a_mov
     await world.move()
     assert not (await world.ended()).error
     assert world.nodes_of("second") == [world.other]
+
+
+@scenario
+async def test_a_service_whose_own_copies_are_gone_inherits_the_data_of_its_later_name(world: World) -> None:
+    await world.import_(world.other)
+    await world.ended()
+    await world.cluster.call(ADMIN, "RemoveService", ref=DATABASE)
+    await world.cluster.wait(5)
+    world.disks.delete(world.other, DATA, gives_up_data=True)
+    world.model.excused.add(DATA)
+    spec = initial_spec(DATABASE)
+    await world.create(spec, "second", task=replace(spec.task, placement=Placement((f"node.id=={world.third}",))))
+    await world.set_availability(world.third, Availability.PAUSE)
+    await rename(world, "second", DATABASE, backup=BackupPolicy())
+    assert not world.nodes_of(DATABASE), "it does not start empty"
+    await world.set_availability(world.third, Availability.ACTIVE)
+    await world.cluster.wait(5)
+    assert world.nodes_of(DATABASE) == [world.third]
+
+
+@scenario
+async def test_a_move_keeps_the_hostname_of_data_that_a_service_has_yet_to_take_back(world: World) -> None:
+    await world.change(CLUSTERS, "c", spec=ClusterSpec(defaults=Defaults.SAFE))
+    await rename(world, DATABASE, "second")
+    world.model.excused.add(DATA)
+    await world.update(
+        "second", placement=Placement((f"node.id=={world.third}",), volume_affinity=VolumeAffinity.PREFER)
+    )
+    (writer,) = world.cluster.serving("second")
+    await world.set_availability(world.third, Availability.PAUSE)
+    await rename(world, "second", DATABASE)
+
+    await world.move()
+    await world.until(lambda: world.nodes_of(DATABASE))
+
+    assert [one.hostname for one in world.cluster.serving(DATABASE)] == [writer.hostname]
