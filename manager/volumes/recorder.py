@@ -168,7 +168,7 @@ class VolumeClaimRecorder:
             implied = list(implied_claims(view, task))
             new = [claim for claim in implied if transitions.is_unrecorded(view, claim)]
             without_image += (claim for claim in implied if transitions.lacks_image(view, claim))
-            claims += (self._with_copy(view, claim) for claim in new)
+            claims += (self._with_copy(view, task, claim) for claim in new)
             if new and task.volume_warning and (lacking := _lacking_data(view, task, new[0].service)):
                 left += map(self._with_volume_state, lacking)
                 displaced += map(self._with_volume_state, _displaced_claims(view, task, lacking))
@@ -212,13 +212,14 @@ class VolumeClaimRecorder:
     def _with_volume_state(self, claim: VolumeClaim) -> VolumeClaim:
         return with_reports(self._store.view(), claim, self._volumes)
 
-    def _with_copy(self, view: StoreView, claim: VolumeClaim) -> VolumeClaim:
+    def _with_copy(self, view: StoreView, task: Task, claim: VolumeClaim) -> VolumeClaim:
         """Return a new task's claim with the copy that the task has run on.
 
         If its node does not report one, that is the copy of the slot's previous task: the disk may have failed since.
+        That holds even if the copy is missing already, because a node's volumes may be checked before its tasks.
         """
         reported, stored = self._with_volume_state(claim), view.get(VOLUME_CLAIMS, claim.id)
-        if reported.copy is not None or stored is None or stored.is_missing or stored.is_superseded:
+        if reported.copy is not None or stored is None or stored.is_superseded or _ran_without(view, task, stored):
             return reported
         return self._with_volume_state(msgspec.structs.replace(claim, copy=stored.copy))
 
@@ -226,6 +227,12 @@ class VolumeClaimRecorder:
 def _has_local_mounts(view: StoreView, task: Task) -> bool:
     version = view.get(SERVICE_VERSIONS, task.service_version_id) if task.slot and task.node_id else None
     return version is not None and bool(local_mounts(version.task))
+
+
+def _ran_without(view: StoreView, task: Task, claim: VolumeClaim) -> bool:
+    """Return whether a task was knowingly started without a claim's missing copy."""
+    is_warned = claim.is_missing and bool(task.volume_warning)
+    return is_warned and claim not in affinity_of(view, task, as_of=task.created_at).binding
 
 
 def _siblings(view: StoreView, claim: VolumeClaim) -> list[VolumeClaim]:

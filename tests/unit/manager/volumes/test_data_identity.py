@@ -12,13 +12,13 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.dispatcher.endpoints import service_endpoint
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.transfers.adoption import adopt
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup import BackupPoint, BackupStatus
-from swarmpy.model.states import Availability, Defaults, NodeState, VolumeAffinity
+from swarmpy.model.states import Availability, Defaults, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.volume_claim import OtherCopy
 from swarmpy.model.volume_copy import VolumeCopy
 from swarmpy.reasons import Reason
@@ -145,6 +145,15 @@ async def test_identity_survives_a_task_that_is_recorded_after_the_disk_has_fail
         await swarm.deploy(database())
         await swarm.report_copies("a")
         assert only_claim(swarm).is_missing
+
+
+async def test_data_stays_missing_if_a_task_that_ran_on_it_is_reported_late():
+    async with stopped_database() as swarm:
+        await swarm.report_copies("a")
+        await swarm.deploy(database())
+        await put(swarm.store, TASKS, replace(swarm.newest(), node_id="a", state=TaskState.FAILED, exit_code=1))
+        await swarm.settle()
+        assert (only_claim(swarm).copy, only_claim(swarm).is_missing) == (DATA, True)
 
 
 async def test_existing_volume_is_adopted_when_the_feature_level_rises():
