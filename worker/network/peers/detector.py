@@ -14,6 +14,9 @@ Three rules keep a bad link from flapping:
 - The retries are spread over twice the longest recent interruption of that link, up to 3 s.
 - A dropped peer returns only after a hold-down without silence, which doubles if it is dropped again soon.
 - After a stall of this node, the retries start again.
+
+A rebooted peer's kernel answers before its worker can report that its tasks are gone. So the hold-down is longer after
+a silence that a reboot could explain, unless the managers have marked the peer down, which withdraws those tasks.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ MAX_TOLERANCE_S: Final = 3.0
 TOLERANCE_HALF_LIFE_S: Final = 300.0
 MIN_HOLD_DOWN_S: Final = 1.0
 MAX_HOLD_DOWN_S: Final = 60.0
+MIN_REBOOT_S: Final = 6.0
+REBOOT_HOLD_DOWN_S: Final = 10.0
 STABLE_AFTER_S: Final = 120.0
 """How long after its return a peer's hold-down is back at the minimum."""
 STALL_S: Final = 0.25
@@ -52,6 +57,7 @@ class _Peer:
         must_answer: silence is conclusive, because the peer has answered before or no firewall can be in the way.
         sent_at_s: when each attempt of the latest series was sent.
         silent_since_s: when the first unanswered probe of a silent peer was sent.
+        was_marked_down: the managers have marked the peer down since its last answer.
         tolerance_s: the time over which retries are spread, as of `tolerance_at_s`. It decays.
         returns_at_s: when the hold-down of a dropped peer ends or ended; None while the peer is silent.
     """
@@ -61,6 +67,7 @@ class _Peer:
     round_trip_s: float = STEP_S
     sent_at_s: list[float] = field(default_factory=list)
     silent_since_s: float | None = None
+    was_marked_down: bool = False
     tolerance_s: float = 0.0
     tolerance_at_s: float = 0.0
     hold_down_s: float = MIN_HOLD_DOWN_S
@@ -75,6 +82,11 @@ class _Peer:
             return MAX_TOLERANCE_S
         decay: float = 0.5 ** ((now_s - self.tolerance_at_s) / TOLERANCE_HALF_LIFE_S)
         return self.tolerance_s * decay
+
+    def may_have_rebooted_unnoticed(self, now_s: float) -> bool:
+        if self.silent_since_s is None or self.was_marked_down or not self.has_answered:
+            return False
+        return now_s - self.silent_since_s >= MIN_REBOOT_S
 
     def learn_interruption(self, length_s: float, now_s: float) -> None:
         """Tolerate interruptions of this length from now on. A longer one than the maximum was a real outage."""
@@ -100,6 +112,10 @@ class FailureDetector:
         del self._peers[node_id]
         self._awaited.pop(node_id, None)
         self.unreachable -= {node_id}
+
+    def mark_down(self, node_id: str) -> None:
+        """Record that the managers have marked a peer down."""
+        self._peers[node_id].was_marked_down = True
 
     def abandon_probes(self, node_id: str) -> None:
         """Conclude nothing from the peer's outstanding probes, because one of them could not be sent."""
@@ -132,6 +148,8 @@ class FailureDetector:
     def _on_answer(self, node_id: str, attempt: int, now_s: float) -> None:
         peer = self._peers[node_id]
         self._awaited.pop(node_id, None)
+        hold_down_s = max(peer.hold_down_s, REBOOT_HOLD_DOWN_S if peer.may_have_rebooted_unnoticed(now_s) else 0.0)
+        peer.was_marked_down = False
         if peer.silent_since_s is not None:
             peer.learn_interruption(now_s - peer.silent_since_s, now_s)
             peer.silent_since_s = None
@@ -143,7 +161,7 @@ class FailureDetector:
         peer.has_answered = peer.must_answer = True
         if node_id in self.unreachable:
             if peer.returns_at_s is None:
-                peer.returns_at_s = now_s + peer.hold_down_s
+                peer.returns_at_s = now_s + hold_down_s
             elif now_s >= peer.returns_at_s:
                 self.unreachable -= {node_id}
 

@@ -152,6 +152,9 @@ class PeerMonitor:
             self._detector.add(node_id, must_answer=is_on_mesh or address in self._contacted.addresses)
             prober.add(node_id, address)
         self.addresses = wanted
+        for node_id in wanted:
+            if self.nodes[node_id].is_down:
+                self._detector.mark_down(node_id)
 
     def _step(self, prober: Prober) -> None:
         now_s = self._clock.monotonic()  # before collecting, so that a stall in between cannot hide an answer

@@ -50,6 +50,27 @@ async def test_verdict_is_forgotten_when_the_peer_is_removed_or_changes_its_addr
         assert B.address not in rig.targets.values()
 
 
+@pytest.mark.parametrize("was_marked_down", [False, True])
+async def test_peer_that_may_have_rebooted_unnoticed_gets_time_to_report_its_dead_tasks(tmp_path, was_marked_down):
+    async with running(tmp_path) as rig:
+        rig.lost.add(B.address)
+        await rig.clock.advance(10)
+        rig.monitor.apply_update(EndpointsUpdate(2, nodes=(NodeAddress("b", B.address, is_down=was_marked_down),)))
+        await rig.clock.advance(10)
+        rig.lost.clear()
+        rig.monitor.apply_update(EndpointsUpdate(3, nodes=(B,)))
+        await rig.clock.advance(3)
+        assert rig.monitor.unreachable == (set() if was_marked_down else {"b"})
+        await rig.clock.advance(9)
+        assert rig.changes == [{"b"}, set()]
+
+        rig.lost.add(B.address)  # the managers' verdict on the first outage says nothing about this one
+        await rig.clock.advance(20)
+        rig.lost.clear()
+        await rig.clock.advance(9)
+        assert rig.monitor.unreachable == {"b"}
+
+
 async def test_verdict_survives_the_complete_update_of_a_new_leader(tmp_path: Path) -> None:
     async with running(tmp_path) as rig:
         rig.lost.add(B.address)
