@@ -114,6 +114,8 @@ class Operations(Actor):
         before = self._service()
         await self._deploy(ADMIN, before.spec)
         after = self.cluster.service(before.name)
+        if self._has_old_password(before) and not self._has_old_password(after):
+            return  # an undo had brought an earlier password back, so deploying the current one is a change
         assert (after.spec_version, after.previous_spec) == (before.spec_version, before.previous_spec), (
             "rule 4: a deploy that changed nothing erased the way back"
         )
@@ -327,8 +329,10 @@ class Operations(Actor):
         if before.name == WEB and after.spec.task == before.spec.task:  # so the user asked to undo a live setting
             live = LiveSettings.of(after.spec)
             self.model.live = live._replace(is_restricted=live.is_restricted or self.model.live.is_restricted)
-        (secret,) = self.cluster.store.view().find(SECRETS, "name", shop.SECRET)
-        is_outdated = after.spec.task.container.secrets[0].payload != secret.payload
-        assert not is_outdated or any(shop.SECRET in one for one in messages), (
+        assert not self._has_old_password(after) or any(shop.SECRET in one for one in messages), (
             "rule 1: an old password is back, silently"
         )
+
+    def _has_old_password(self, service: Service) -> bool:
+        (secret,) = self.cluster.store.view().find(SECRETS, "name", shop.SECRET)
+        return service.spec.task.container.secrets[0].payload != secret.payload
