@@ -150,7 +150,7 @@ def _release_kernel_resources(directory: Path) -> None:
     from swarmpy.worker.network.teardown import tear_down_networks
     from swarmpy.worker.runtime import node_key
 
-    for run_directory in (*directory.glob("*/run"), *directory.glob("*/*/run")):
+    for run_directory in filter(Path.is_dir, (*directory.glob("*/run"), *directory.glob("*/*/run"))):
         key = node_key(run_directory.parent)
         tear_down_networks(run_directory.parent, key)
         for group in (f"swarmpy/{key}", f"swarmpy-{key}"):

@@ -61,6 +61,7 @@ def test_cleanup_removes_mounts_and_namespaces(tmp_path: Path) -> None:
     with begun(tmp_path) as (lost, directory, _, name):
         (directory / "disk").mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "none", directory / "disk"], check=True)
+        (directory / "disk/run").touch()  # not a node's directory; a source tree has such a file
         subprocess.run(["ip", "netns", "add", f"{name}-host"], check=True)
         lost.kill()
         lost.wait()
