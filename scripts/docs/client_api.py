@@ -17,7 +17,7 @@ from scripts.docs.markdown import page, prose
 
 _INTRODUCTION: Final = """# Python API
 
-This page lists the calls and types of `swarmpy.client`. For examples, error handling and timeouts, see
+These are the calls and types of `swarmpy.client`. For examples, error handling and timeouts, see
 [Python client](client.md)."""
 _MAX_LINE: Final = 80
 _SECTION: Final = re.compile(r"(Args|Attributes|Raises|Returns|Yields):\n")

@@ -17,7 +17,7 @@ from swarmpy.cli.main import cli
 
 _INTRODUCTION: Final = """# Commands and flags
 
-This page lists every command of `swarmpy`, and the options of [`swarmpyd`](#swarmpyd). `--help` prints the same text.
+These are the commands of `swarmpy`, and the options of [`swarmpyd`](#swarmpyd). `--help` prints the same text.
 For output formats, exit codes and the differences from `docker`, see [Using the command line](cli.md)."""
 
 
