@@ -280,7 +280,9 @@ class Operations(Actor):
             if not is_killed:
                 await deploy.end(has_failed=response is None)
             is_complete = response is not None and not is_killed
-        if (after := self.cluster.service(spec.name)).spec != before.spec:
+        after = self.cluster.service(spec.name)
+        # A new image may have failed and been rolled back before the command returned. It is still the latest deploy.
+        if after.spec != before.spec or (is_new and after.spec_version > before.spec_version):
             self.model.undoable = Undoable(before, after)
         will_crash = is_new and spec.mode.replicas > 0 and spec.task.container.image.endswith("-crash")
         if will_crash or not is_complete:
