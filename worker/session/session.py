@@ -85,17 +85,18 @@ class ManagerSelector:
 
     def __init__(self) -> None:
         self._index = self._failures = 0
-        self._redirect = ""
+        self._redirect = self._current = ""
         self._discovered: tuple[str, ...] = ()
 
     def next(self, managers: Sequence[str]) -> str:
         """Return the next address to try. `managers` is the current list and must not be empty."""
         if self._redirect:
-            address, self._redirect = self._redirect, ""
-            return address
-        self._index += 1
-        candidates = self._candidates(managers)
-        return candidates[(self._index - 1) % len(candidates)]
+            self._current, self._redirect = self._redirect, ""
+        else:
+            candidates = self._candidates(managers)
+            self._current = candidates[self._index % len(candidates)]
+            self._index += 1
+        return self._current
 
     def record_end(self, error: SwarmError, managers: Sequence[str], *, settled: bool) -> int:
         """Record how a session ended. Return 0 to retry at once, or after a failed round, the number of such rounds.
@@ -107,6 +108,8 @@ class ManagerSelector:
         """
         if settled:
             self._discovered = ()
+            if self._current in managers:  # a timeout on a dead leader would use up the new leader's grace period
+                self._index = managers.index(self._current) + 1
         self._redirect = ""
         if isinstance(error, NotLeaderError):
             self._redirect, self._discovered = error.leader, error.managers

@@ -36,6 +36,15 @@ def test_leader_redirect_is_followed_once() -> None:
     assert choice.next(MANAGERS) == "m2"
 
 
+def test_lost_leader_is_tried_last() -> None:
+    choice = ManagerSelector()
+    choice.next(MANAGERS)
+    choice.record_end(NotLeaderError("m2 leads", "m2"), MANAGERS, settled=False)
+    assert choice.next(MANAGERS) == "m2"
+    choice.record_end(GONE, MANAGERS, settled=True)
+    assert [choice.next(MANAGERS) for _ in MANAGERS] == ["m3", "m1", "m2"]
+
+
 def test_redirect_loop_backs_off() -> None:
     choice = ManagerSelector()
     breaths = [choice.record_end(NotLeaderError("not me", "m1"), ("m1", "m2"), settled=False) for _ in range(4)]
