@@ -59,11 +59,12 @@ def test_busy_node_still_drops_a_lost_peer() -> None:
     assert at_s < 13
 
 
-def test_peer_returns_soon_after_an_outage_and_is_dropped_as_fast_the_next_time() -> None:
-    outcome = simulate(Links(is_cut=lambda _, now_s: 10 < now_s < 20 or now_s > 30), 40)
+@pytest.mark.parametrize(("outage_s", "hold_down_s"), [(4, 1), (10, 10)], ids=["short", "long enough for a reboot"])
+def test_peer_returns_soon_after_an_outage_and_is_dropped_as_fast_the_next_time(outage_s, hold_down_s) -> None:
+    outcome = simulate(Links(is_cut=lambda _, now_s: 20 - outage_s < now_s < 20 or now_s > 40), 50)
     [(returned_s, _)] = outcome.returns
-    assert 21 < returned_s < 22.6
-    assert 30 < outcome.drops[1][0] < 30.7
+    assert 20 < returned_s - hold_down_s < 21.6
+    assert 40 < outcome.drops[1][0] < 40.7
 
 
 def test_link_with_interruptions_of_a_second_is_dropped_only_the_first_time() -> None:

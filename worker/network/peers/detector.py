@@ -15,12 +15,14 @@ Three rules keep a bad link from flapping:
 - A dropped peer returns only after a hold-down without silence, which doubles if it is dropped again soon.
 - After a stall of this node, the retries start again.
 
-A rebooted peer's kernel answers before its worker can report that its tasks are gone. So the hold-down is longer after
-a silence that a reboot could explain, unless the managers have marked the peer down, which withdraws those tasks.
+A rebooted peer's kernel answers before its worker can report that its tasks are gone. So after a silence that a reboot
+could explain, the peer stays dropped for up to 10 s, until the managers report it as down or rebooted. This does not
+apply if another peer is lost too: the network is then the likelier cause, and a peer that answers is the better choice.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
@@ -57,7 +59,9 @@ class _Peer:
         must_answer: silence is conclusive, because the peer has answered before or no firewall can be in the way.
         sent_at_s: when each attempt of the latest series was sent.
         silent_since_s: when the first unanswered probe of a silent peer was sent.
-        was_marked_down: the managers have marked the peer down since its last answer.
+        is_reported: since the peer's last answer, the managers have reported it as down or rebooted.
+        is_lost_alone: since the peer was dropped, no other has been unreachable without such a report.
+        report_due_s: until when the peer stays dropped for lack of such a report.
         tolerance_s: the time over which retries are spread, as of `tolerance_at_s`. It decays.
         returns_at_s: when the hold-down of a dropped peer ends or ended; None while the peer is silent.
     """
@@ -67,7 +71,9 @@ class _Peer:
     round_trip_s: float = STEP_S
     sent_at_s: list[float] = field(default_factory=list)
     silent_since_s: float | None = None
-    was_marked_down: bool = False
+    is_reported: bool = False
+    is_lost_alone: bool = False
+    report_due_s: float = -math.inf
     tolerance_s: float = 0.0
     tolerance_at_s: float = 0.0
     hold_down_s: float = MIN_HOLD_DOWN_S
@@ -84,7 +90,7 @@ class _Peer:
         return self.tolerance_s * decay
 
     def may_have_rebooted_unnoticed(self, now_s: float) -> bool:
-        if self.silent_since_s is None or self.was_marked_down or not self.has_answered:
+        if self.silent_since_s is None or self.is_reported or not self.has_answered:
             return False
         return now_s - self.silent_since_s >= MIN_REBOOT_S
 
@@ -113,9 +119,10 @@ class FailureDetector:
         self._awaited.pop(node_id, None)
         self.unreachable -= {node_id}
 
-    def mark_down(self, node_id: str) -> None:
-        """Record that the managers have marked a peer down."""
-        self._peers[node_id].was_marked_down = True
+    def record_report(self, node_id: str, now_s: float) -> None:
+        """Record that the managers know that a peer is down or has rebooted. They withdraw its tasks a moment later."""
+        peer = self._peers[node_id]
+        peer.is_reported, peer.report_due_s = True, min(peer.report_due_s, now_s + MIN_HOLD_DOWN_S)
 
     def abandon_probes(self, node_id: str) -> None:
         """Conclude nothing from the peer's outstanding probes, because one of them could not be sent."""
@@ -148,8 +155,9 @@ class FailureDetector:
     def _on_answer(self, node_id: str, attempt: int, now_s: float) -> None:
         peer = self._peers[node_id]
         self._awaited.pop(node_id, None)
-        hold_down_s = max(peer.hold_down_s, REBOOT_HOLD_DOWN_S if peer.may_have_rebooted_unnoticed(now_s) else 0.0)
-        peer.was_marked_down = False
+        if peer.may_have_rebooted_unnoticed(now_s):
+            peer.report_due_s = now_s + REBOOT_HOLD_DOWN_S
+        peer.is_reported = False
         if peer.silent_since_s is not None:
             peer.learn_interruption(now_s - peer.silent_since_s, now_s)
             peer.silent_since_s = None
@@ -161,8 +169,8 @@ class FailureDetector:
         peer.has_answered = peer.must_answer = True
         if node_id in self.unreachable:
             if peer.returns_at_s is None:
-                peer.returns_at_s = now_s + hold_down_s
-            elif now_s >= peer.returns_at_s:
+                peer.returns_at_s = now_s + peer.hold_down_s
+            elif now_s >= peer.returns_at_s and (now_s >= peer.report_due_s or not peer.is_lost_alone):
                 self.unreachable -= {node_id}
 
     def _retry(self, now_s: float) -> list[Probe]:
@@ -184,6 +192,10 @@ class FailureDetector:
         del self._awaited[node_id]
         peer.silent_since_s = peer.sent_at_s[0]
         if peer.must_answer and node_id not in self.unreachable:
+            others = [self._peers[other_id] for other_id in self.unreachable]
+            peer.is_lost_alone = all(other.is_reported for other in others)
+            for other in others:
+                other.is_lost_alone = False
             self.unreachable |= {node_id}
             is_flapping = peer.returns_at_s is not None and now_s - peer.returns_at_s < STABLE_AFTER_S
             peer.hold_down_s = min(2 * peer.hold_down_s, MAX_HOLD_DOWN_S) if is_flapping else MIN_HOLD_DOWN_S

@@ -85,6 +85,10 @@ class PeerMonitor:
 
     def apply_update(self, update: EndpointsUpdate) -> None:
         self.applied = update.revision
+        for row in update.nodes:
+            has_rebooted = row.boot_id != self.nodes.get(row.node_id, row).boot_id
+            if row.node_id in self.addresses and (row.is_down or has_rebooted):
+                self._detector.record_report(row.node_id, self._clock.monotonic())
         if update.complete or update.nodes or update.removed_nodes:
             kept = {} if update.complete else self.nodes
             rows = kept | {row.node_id: row for row in update.nodes}
@@ -152,9 +156,6 @@ class PeerMonitor:
             self._detector.add(node_id, must_answer=is_on_mesh or address in self._contacted.addresses)
             prober.add(node_id, address)
         self.addresses = wanted
-        for node_id in wanted:
-            if self.nodes[node_id].is_down:
-                self._detector.mark_down(node_id)
 
     def _step(self, prober: Prober) -> None:
         now_s = self._clock.monotonic()  # before collecting, so that a stall in between cannot hide an answer

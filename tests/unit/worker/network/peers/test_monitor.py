@@ -71,6 +71,35 @@ async def test_peer_that_may_have_rebooted_unnoticed_gets_time_to_report_its_dea
         assert rig.monitor.unreachable == {"b"}
 
 
+async def interrupt(rig, duration_s, *rows):
+    rig.lost |= {row.address for row in rows}
+    await rig.clock.advance(duration_s)
+    rig.lost.clear()
+    await rig.clock.advance(3)
+
+
+async def test_wait_for_a_report_outlasts_a_short_interruption_and_ends_with_the_report(tmp_path):
+    async with running(tmp_path) as rig:
+        await interrupt(rig, 20, B)
+        await interrupt(rig, 1, B)
+        assert rig.changes == [{"b"}]
+        rig.monitor.apply_update(EndpointsUpdate(2, nodes=(NodeAddress("b", B.address, boot_id="new"),)))
+        await rig.clock.advance(1.5)
+        assert rig.changes == [{"b"}, set()]
+
+
+async def test_no_report_is_awaited_if_another_peer_is_lost_too(tmp_path):
+    async with running(tmp_path) as rig:
+        await interrupt(rig, 20, B, C)
+        assert rig.monitor.unreachable == set()
+        await rig.clock.advance(125)
+        await interrupt(rig, 20, B)
+        assert rig.monitor.unreachable == {"b"}
+        rig.lost.add(C.address)
+        await rig.clock.advance(1.2)
+        assert rig.monitor.unreachable == {"c"}
+
+
 async def test_verdict_survives_the_complete_update_of_a_new_leader(tmp_path: Path) -> None:
     async with running(tmp_path) as rig:
         rig.lost.add(B.address)
