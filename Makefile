@@ -78,7 +78,7 @@ proto: $(STAMP) ## Regenerate the Python stubs from proto/
 
 sim: $(STAMP) ## Simulate Raft clusters with random seeds (SEED=7 replays one, MINUTES=60), then run the other simulations
 	@$(BIN)/python -m scripts.sim --jobs 2 $(if $(SEED),--seed $(SEED) --trace 100) $(if $(MINUTES),--minutes $(MINUTES))
-	@$(if $(SEED),:,HYPOTHESIS_PROFILE=soak $(BIN)/python -m pytest -q -n 2 tests/sim/test_orchestrator.py \
+	@$(if $(SEED),:,PYTHONHASHSEED=0 HYPOTHESIS_PROFILE=soak $(BIN)/python -m pytest -q -n 2 tests/sim/test_orchestrator.py \
 		tests/sim/test_production.py tests/properties tests/unit/manager/raft/log)
 
 sim-planted: $(STAMP) ## Inject bugs into Raft one at a time and report which invariant catches each, and how quickly
