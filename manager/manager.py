@@ -377,7 +377,13 @@ class Manager:
             "dispatcher": self._dispatcher,
             "allocator": Allocator(store, clock),
             "scheduler": self._scheduler,
-            "orchestrator": Orchestrator(store, clock=clock, random_bytes=self._random_bytes, throttle=throttle),
+            "orchestrator": Orchestrator(
+                store,
+                clock=clock,
+                random_bytes=self._random_bytes,
+                throttle=throttle,
+                is_silent=self._dispatcher.is_silent,
+            ),
             "members": MembershipReconciler(store, self._raft, clock, self._members_lock),
             "auxiliary": self._create_auxiliary_loops(self._scheduler),
         }

@@ -167,6 +167,10 @@ class Dispatcher:
         period_s = heartbeat_period(len(self._heartbeats), session.heartbeat_period_s)
         self._heartbeats.record(session.node_id, session.last_heartbeat_s, period_s)
 
+    def is_silent(self, node_id: str) -> bool:
+        """Return whether a node's heartbeat is overdue, so that the stored status of its tasks may be stale."""
+        return self._heartbeats.is_overdue(node_id, self._clock.monotonic())
+
     def report_endpoints(self, node_id: str, revision: int, busy: Iterable[str]) -> None:
         """Record the endpoints revision that a node's data plane has applied, and wake the sessions waiting for it."""
         if (node := self.view.get(NODES, node_id)) is not None and node.is_off_mesh:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from typing import Final
 
+OVERDUE_AFTER_PERIODS: Final = 1.25
 MAX_MISSED_HEARTBEATS: Final = 3
 MAX_MISSED_AFTER_FAILOVER: Final = 6
 MAX_TIMEOUT_FACTOR: Final = 8
@@ -69,6 +70,13 @@ class HeartbeatTracker:
 
     def is_restarting(self, node_id: str) -> bool:
         return node_id in self._deadlines and node_id not in self._last_heartbeats
+
+    def is_overdue(self, node_id: str, now_s: float) -> bool:
+        """Return whether a node has missed its latest heartbeat, or is not expected to send any."""
+        if node_id not in self._last_heartbeats:
+            return True
+        heartbeat_s, period_s = self._last_heartbeats[node_id]
+        return now_s - heartbeat_s > OVERDUE_AFTER_PERIODS * period_s
 
     def _set_deadline(self, deadline_s: float, node_id: str) -> None:
         self._deadlines[node_id] = deadline_s

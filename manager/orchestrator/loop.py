@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from typing import Final, TypeVar
 
@@ -58,13 +58,22 @@ class Orchestrator:
     """Keeps a task in every desired slot of each service, restarts tasks that exit, and rolls out updates.
 
     Run it on the leader only, once the leader has applied everything committed before its term.
+
+    Args:
+        is_silent: returns whether a node's heartbeat is overdue.
     """
 
     def __init__(
-        self, store: Store, *, clock: Clock, random_bytes: RandomBytes, throttle: Throttle = no_throttle
+        self,
+        store: Store,
+        *,
+        clock: Clock,
+        random_bytes: RandomBytes,
+        throttle: Throttle = no_throttle,
+        is_silent: Callable[[str], bool] = lambda node_id: False,
     ) -> None:
         self._store = store
-        self._throttle = throttle
+        self._throttle, self._is_silent = throttle, is_silent
         self._clock = clock
         self._random_bytes = random_bytes
         self._queue = WorkQueue()
@@ -268,7 +277,7 @@ class Orchestrator:
         symptoms = self._symptoms.get(service.id)
         if symptoms is None or symptoms.updated_at != service.updated_at:
             symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at)
-        return stored_context(self._store.view, service, self._clock.now(), self._since, symptoms)
+        return stored_context(self._store.view, service, self._clock.now(), self._since, symptoms, self._is_silent)
 
     def _tasks(self, service_id: str, slot: SlotId) -> list[Task]:
         return tasks_in_slot(self._store.view(), service_id, slot)

@@ -18,6 +18,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Sequence, Set
 from functools import cached_property
+from itertools import chain
 from typing import Final
 
 from swarmpy.manager.orchestrator.restart import exited_on_its_own, ready_duration_s
@@ -46,6 +47,8 @@ _RETRY_UPTIME_S: Final = 5.0
 _LIFETIME_FACTOR: Final = 1.5
 _REPORT_WAIT_S: Final = 5.0
 """How long a new leader gives the nodes to report, before it trusts the stored status of a new task."""
+_SILENCE_RECHECK_S: Final = 1.0
+"""A heartbeat changes no row, so nothing else would wake the orchestrator."""
 _FAILURES: Final = (TaskState.FAILED, TaskState.REJECTED)
 _DEFAULT_MONITOR_S: Final = UpdateConfig().monitor_s
 
@@ -60,10 +63,12 @@ class VersionProof:
         *,
         since: float,
         tasks: Callable[[], Iterable[Task]],
+        lost_tasks: Callable[[], Iterable[Task]],
         slot_tasks: Callable[[SlotId], Sequence[Task]],
         is_old: Callable[[Task], bool],
         is_previous: Callable[[Task], bool],
         is_leaving: Callable[[Task], bool],
+        is_silent: Callable[[str], bool],
         served_ports: Callable[[], Set[TargetPort]],
     ) -> None:
         """
@@ -71,15 +76,18 @@ class VersionProof:
             now: wall-clock seconds.
             since: when this leader began. Until the nodes have reported to it, a task that has crashed can look ready.
             tasks: returns the service's tasks, except those on nodes that are down.
+            lost_tasks: returns the tasks that are about to be replaced because their nodes are lost.
             slot_tasks: returns the tasks of a slot, oldest first.
             is_old: returns whether a task has another template than the current version.
             is_previous: returns whether it has that of the last version whose update completed.
             is_leaving: returns whether it has to leave its node, so that it cannot be kept.
+            is_silent: returns whether a node's heartbeat is overdue. Its tasks may have crashed, and prove nothing.
             served_ports: returns the ports that the previous version listened on.
         """
         self._service, self._now, self._since = service, now, since
         self._tasks, self._is_old, self._get_served_ports = tasks, is_old, served_ports
         self._is_previous, self._is_leaving, self._slot_tasks = is_previous, is_leaving, slot_tasks
+        self._lost_tasks, self._is_silent = lost_tasks, is_silent
         self._is_needed = is_trying_new_version(service)
 
     @cached_property
@@ -196,7 +204,8 @@ class VersionProof:
             if self.is_lenient and has_finished_a_batch(self._service, task) and not self._is_old(task):
                 return min(task.status_at, self._now)
             if self.is_working(task) and not self._is_old(task):
-                earliest = min(earliest, self.proves_at(task))
+                heard_at = self._now + _SILENCE_RECHECK_S if self._is_needed and self._is_silent(task.node_id) else 0.0
+                earliest = min(earliest, max(self.proves_at(task), heard_at))
                 if earliest <= self._now:
                     break
         return earliest
@@ -220,7 +229,8 @@ class VersionProof:
 
     def _has_candidate_outside(self, old: Task) -> bool:
         """Return whether another slot has a new task that can prove the version while `old` runs, or has failed to."""
-        others = (task for task in self._tasks() if task.place != old.place and not self._is_old(task))
+        tasks = chain(self._tasks(), self._lost_tasks())
+        others = (task for task in tasks if task.place != old.place and not self._is_old(task))
         return any(
             not task.pending_reason if task.is_wanted else task.state in _FAILURES and not task.desired_reason
             for task in others

@@ -60,6 +60,7 @@ class ServiceContext:
         slot_tasks: Callable[[SlotId], Sequence[Task]] = lambda place: (),
         peers: Callable[[], Iterable[tuple[Service, Collection[Task]]]] = tuple,
         symptoms: SymptomLog | None = None,
+        is_silent: Callable[[str], bool] = lambda node_id: False,
     ) -> None:
         """
         Args:
@@ -76,6 +77,7 @@ class ServiceContext:
             slot_tasks: returns the tasks of a slot, oldest first.
             peers: returns the other services of its stack, each with its tasks.
             symptoms: what this leader has seen of the service; by default, nothing.
+            is_silent: returns whether a node's heartbeat is overdue.
         """
         self.service = service
         self.stage = release_stage(service)
@@ -97,10 +99,14 @@ class ServiceContext:
             now,
             since=since,
             tasks=lambda: (task for task in tasks() if not self.is_on_down_node(task)),
+            lost_tasks=lambda: (
+                task for task in tasks() if task.is_wanted and self.disposition(task) is NodeEffectOnTask.LOST
+            ),
             slot_tasks=slot_tasks,
             is_old=lambda task: self.has_other_template(task.spec_version),
             is_previous=lambda task: self._has_previous_template(task.spec_version),
             is_leaving=self.is_leaving,
+            is_silent=is_silent,
             served_ports=served_ports,
         )
 
@@ -394,7 +400,12 @@ class ServiceContext:
 
 
 def stored_context(
-    view: Callable[[], StoreView], service: Service, now: float, since: float = 0.0, symptoms: SymptomLog | None = None
+    view: Callable[[], StoreView],
+    service: Service,
+    now: float,
+    since: float = 0.0,
+    symptoms: SymptomLog | None = None,
+    is_silent: Callable[[str], bool] = lambda node_id: False,
 ) -> ServiceContext:
     """Return a service's context in the store. Each lookup takes a fresh view, which is not valid across an await."""
 
@@ -417,6 +428,7 @@ def stored_context(
         slot_tasks=lambda place: tasks_in_slot(view(), service.id, place),
         peers=peers,
         symptoms=symptoms,
+        is_silent=is_silent,
     )
 
 

@@ -106,6 +106,7 @@ class PlannerHarness:
         self._random = random_source()
         self.workers = FakeWorkers(lambda: self.tables, lambda: self.now, script)
         self._symptoms = SymptomLog(0.0)
+        self.silent_nodes: set[str] = set()
         self.progress: ServiceProgressTracker | None = None
 
     def fork(self) -> PlannerHarness:
@@ -194,6 +195,7 @@ class PlannerHarness:
             served_ports=lambda: previously_served_ports(self.tables, service),
             slot_tasks=lambda place: slots.get(place, ()),
             symptoms=self._symptoms,
+            is_silent=lambda name: name in self.silent_nodes,
         )
         slots = self.slots(service_id)
         progress = tracker_for(service, self.progress)

@@ -153,7 +153,7 @@ class SimulatedCluster:
             dispatcher,
             Allocator(store, clock),
             scheduler,
-            Orchestrator(store, clock=clock, random_bytes=random_bytes),
+            Orchestrator(store, clock=clock, random_bytes=random_bytes, is_silent=dispatcher.is_silent),
             ConstraintEnforcer(store),
             RebootRunner(store, self.raft, clock, self._order_reboot),
             UpgradeRunner(store, self.raft, clock, Path(), self.installations.connect),

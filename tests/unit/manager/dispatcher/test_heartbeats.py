@@ -18,6 +18,14 @@ def test_node_expires_after_three_missed_heartbeats() -> None:
     assert beats.pop_expired(99.0) == []
 
 
+def test_node_is_overdue_from_its_first_missed_heartbeat_and_while_it_restarts() -> None:
+    beats = HeartbeatTracker()
+    beats.record("a", 10.0, 2.0)
+    assert [beats.is_overdue("a", now_s) for now_s in (12.2, 13.0)] == [False, True]
+    beats.expect_restart("a", 10.5, 2.0)
+    assert beats.is_overdue("a", 11.0)
+
+
 def test_heartbeat_extends_the_deadline() -> None:
     beats = HeartbeatTracker()
     beats.record("a", 10.0, 2.0)

@@ -1,6 +1,6 @@
 """Scenarios of the orchestrator as text: tests/testdata/orchestrator/*.txt.
 
-node NAME [down|drain|pause]          add or change a node; `remove-node NAME`
+node NAME [down|silent|drain|pause]   add or change a node; `remove-node NAME`
 service key=value ...                 create web, or update it: mode replicas total at-once image constraint, order
                                       parallelism delay monitor ratio action, condition restart-delay attempts
                                       window, grace, check=no, volume bind max-per-node spread,
@@ -98,6 +98,7 @@ class Story:
 
     def do_node(self, name: str, what: str = "", *labels: str) -> None:
         row = self.planning.tables.get(NODES, name) or node(name)
+        self.planning.silent_nodes = self.planning.silent_nodes - {name} | ({name} if what == "silent" else set())
         state = NodeState.DOWN if what == "down" else NodeState.READY
         availability = {"drain": Availability.DRAIN, "pause": Availability.PAUSE}.get(what, Availability.ACTIVE)
         spec = msgspec.structs.replace(row.spec, availability=availability)
