@@ -40,6 +40,7 @@ class DataObserver(TaskObserver):
         self.lineage = self._model.lineage = Lineage(cluster)
         self._checked_backups: set[str] = set()
         self._authors: dict[int, str] = {}  # the hostname behind each write to a volume of one replica
+        self._readers: dict[int, str] = {}  # by write: the last hostname to use it under Docker's defaults
         self._ticked_writes: dict[str, int] = {}
 
     def ticked(self) -> None:
@@ -75,14 +76,14 @@ class DataObserver(TaskObserver):
         """An imported archive has only files, and does not say who wrote them."""
         write = self.lineage.on_disk(process.node, volume)
         if not cluster_spec(self.cluster.store.view()).has_safe_defaults:
-            if write in self._authors:
-                self._authors[write] = process.hostname  # the safe defaults adopt the name that a replica has then
+            self._readers[write] = process.hostname  # the safe defaults adopt the name that a replica has then
             return
         beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
         author = self._authors.get(write, process.hostname)
+        is_known = process.hostname in (author, self._readers.get(write))  # a restore brings the author's name back
         if sum(other.hostname == process.hostname for other in beside) > 1:
             self._report(f"rule 18: two tasks use {volume} as {process.hostname}")
-        elif author != process.hostname and len(beside) == 1 and write not in self._model.archives.values():
+        elif not is_known and len(beside) == 1 and write not in self._model.archives.values():
             self._report(f"rule 18: {volume} was written as {author}, and is now used as {process.hostname}")
 
     def _check_start_without_data(self, process: Process, volume: str) -> None:
