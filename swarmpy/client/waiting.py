@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from typing import Final, Protocol
 
 from swarmpy.client.convergence import Convergence, Progress, needs_nodes
@@ -30,6 +31,9 @@ PATIENCE_S: Final = PROGRESS_TIMEOUT_S
 
 COMPLETION_TIMEOUT_S: Final = 10.0
 """How long to wait, after the monitor period, for the managers to record the update as complete."""
+
+LEADER_CHECK_INTERVAL_S: Final = 45.0
+"""A wait ends after two failed checks in a row, so it outlasts an outage of this length."""
 
 Received = Changes | SwarmError
 
@@ -112,7 +116,7 @@ async def follow(
             state.learn((await client.tasks.get(task.id))[1])
         changes = client.watch(kinds=tuple(kinds), since=revision, service_id=service.id)
         try:
-            async with _read_into_queue(changes) as queue:
+            async with _read_into_queue(changes, partial(client.services.get, service.id)) as queue:
                 progress = await _wait_until_stable(state, queue, monitor_s, show, deadline, until)
         except SwarmError as error:
             if error.code is not Code.COMPACTED:
@@ -206,11 +210,12 @@ async def tasks_gone(
         show: called with the number of remaining tasks whenever it changes.
     """
     wanted = frozenset(service_ids)
+    snapshot = partial(client.tasks.snapshot, TaskFilter(service_ids=tuple(wanted)))
     while wanted:
-        tasks, revision = await client.tasks.snapshot(TaskFilter(service_ids=tuple(wanted)))
+        tasks, revision = await snapshot()
         left = {task.id for task in tasks}
         try:
-            async with _read_into_queue(client.watch(kinds=(ObjectKind.TASK,), since=revision)) as queue:
+            async with _read_into_queue(client.watch(kinds=(ObjectKind.TASK,), since=revision), snapshot) as queue:
                 show(len(left))
                 while left:
                     before = len(left)
@@ -235,8 +240,14 @@ def _update_remaining(left: set[str], changes: Changes, wanted: frozenset[str]) 
 
 
 @asynccontextmanager
-async def _read_into_queue(changes: AsyncGenerator[Changes, None]) -> AsyncIterator[asyncio.Queue[Received]]:
-    """Read a stream into a queue, so that a wait for the next item can time out without closing the stream."""
+async def _read_into_queue(
+    changes: AsyncGenerator[Changes, None], check: Callable[[], Awaitable[object]]
+) -> AsyncIterator[asyncio.Queue[Received]]:
+    """Read a stream into a queue, so that a wait for the next item can time out without closing the stream.
+
+    Args:
+        check: a read that is repeated meanwhile. A manager that is cut off fails it, while its stream only goes quiet.
+    """
     queue: asyncio.Queue[Received] = asyncio.Queue(_QUEUE_SIZE)
 
     async def read() -> None:
@@ -248,8 +259,20 @@ async def _read_into_queue(changes: AsyncGenerator[Changes, None]) -> AsyncItera
         except SwarmError as error:
             await queue.put(error)
 
+    async def keep_checking() -> None:
+        has_failed = False
+        while True:
+            await asyncio.sleep(LEADER_CHECK_INTERVAL_S)
+            try:
+                await check()
+                has_failed = False
+            except SwarmError as error:
+                if has_failed:
+                    await queue.put(error)
+                has_failed = True
+
     async with asyncio.TaskGroup() as group:
-        reader = group.create_task(read())
+        reader, checker = group.create_task(read()), group.create_task(keep_checking())
         try:
             yield queue
         except SwarmError as error:
@@ -258,6 +281,7 @@ async def _read_into_queue(changes: AsyncGenerator[Changes, None]) -> AsyncItera
             failure = None
         finally:
             reader.cancel()
+            checker.cancel()
     # Raise outside the TaskGroup, which would wrap the error in an ExceptionGroup.
     if failure is not None:
         raise failure

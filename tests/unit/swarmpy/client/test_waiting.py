@@ -13,7 +13,7 @@ from swarmpy.client import Client
 from swarmpy.client.convergence import Convergence, Progress, needs_nodes, state_word
 from swarmpy.client.results import Change
 from swarmpy.client.waiting import converge, tasks_gone
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
@@ -381,6 +381,25 @@ async def test_converge_times_out_without_progress(client: Client, cluster: Fake
     with pytest.raises(SwarmError, match=r"web has made no progress for .* \(task 1: exit status 3\)"):
         async with asyncio.timeout(10):
             await converge(client, service, monitor_s=3600.0, show=crash, patience_s=0.2)
+
+
+@pytest.mark.parametrize("is_removal", [False, True])
+async def test_a_wait_ends_after_two_failed_checks_for_a_leader(client, cluster, monkeypatch, is_removal):
+    monkeypatch.setattr("swarmpy.client.waiting.LEADER_CHECK_INTERVAL_S", 0.01)
+    service = (await client.services.create(make_service().spec)).service
+    outcomes = ["a short outage", "", "no leader", "still no leader"]
+    group, name = (client.tasks, "snapshot") if is_removal else (client.services, "get")
+    read, shown = getattr(group, name), []
+
+    async def read_with_outages(argument):
+        if shown and (message := outcomes.pop(0) if outcomes else ""):
+            raise SwarmError(Code.UNAVAILABLE, message)
+        return await read(argument)
+
+    monkeypatch.setattr(group, name, read_with_outages)
+    wait = partial(tasks_gone, client, [service.id]) if is_removal else partial(converge, client, service, monitor_s=60)
+    with pytest.raises(SwarmError, match="still no leader"):
+        await asyncio.wait_for(wait(show=shown.append), 30)
 
 
 async def test_tasks_gone_waits_for_the_last_one(client: Client, cluster: FakeCluster) -> None:
