@@ -5,6 +5,7 @@ Every run records itself in `runs/`, whatever its verdict. `python -m scripts.qu
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -19,6 +20,8 @@ from swarmpy import __version__
 RUNS: Final = Path(__file__).with_name("runs")
 _BEGIN: Final = "<!-- generated from scripts/qualify/runs -->\n"
 _END: Final = "<!-- end of the generated verdicts -->\n"
+_COLUMNS: Final = ("Stage", "Verdict", "Commit", "Seed", "Result", "Failed runs on earlier commits")
+_COMMIT_LENGTH: Final = 8
 _MAX_FAILURE_LENGTH: Final = 120
 
 
@@ -57,29 +60,36 @@ def read_runs() -> list[Run]:
 
 
 def table(runs: Sequence[Run]) -> str:
-    """Return a row for each stage of each run of the release that was qualified last, and for each missing stage."""
+    """Return the verdicts of the release that was qualified last.
+
+    A stage has a row for each run on the commit that it last ran on, so a retry hides no failure. Its runs on earlier
+    commits are counted.
+    """
     ordered = sorted(runs, key=lambda run: (run.ended_at, run.seed))
     shown = [run for run in ordered if run.release == ordered[-1].release]
-    rows = [("Stage", "Verdict", "Release", "Commit", "Seed", "Result"), ("---",) * 6, *_rows(shown)]
+    rows = [_COLUMNS, ("---",) * len(_COLUMNS), *_rows(shown)]
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
 def _rows(runs: Sequence[Run]) -> Iterator[tuple[str, ...]]:
     for stage in dict.fromkeys((*STAGES, *(stage for run in runs for stage in run.stages))):
-        found = [(run, run.stages[stage]) for run in runs if stage in run.stages]
-        if not found:
+        if not (found := [run for run in runs if stage in run.stages]):
             yield f"`{stage}`", "not run", "", "", "", ""
-        for run, result in found:
-            commit, _, changes = run.commit.partition(" ")
+            continue
+        commit = found[-1].commit[:_COMMIT_LENGTH]
+        has_failed = [bool(run.stages[stage].failures) for run in found if not run.commit.startswith(commit)]
+        earlier = f"{sum(has_failed)} of {len(has_failed)}" if has_failed else ""
+        for run in (run for run in found if run.commit.startswith(commit)):
+            result, version = run.stages[stage], f"{run.release}, {commit} {run.commit.partition(' ')[2]}".strip()
             verdict = "**failed**" if result.failures else "passed"
-            yield f"`{stage}`", verdict, run.release, f"{commit[:8]} {changes}".strip(), str(run.seed), _result(result)
+            yield f"`{stage}`", verdict, version, str(run.seed), _result(result), earlier
 
 
 def _result(result: StageResult) -> str:
     parts = [result.headline]
     if result.failures:
-        first = " ".join(result.failures[0].replace("`", "'").replace("|", "/").split())
-        parts.append(f"`{first[:_MAX_FAILURE_LENGTH]}`")
+        first = result.failures[0].replace("`", "'").replace("|", "/")
+        parts.append(f"`{textwrap.shorten(first, _MAX_FAILURE_LENGTH)}`")
         parts.append(f"and {len(result.failures) - 1} more" if result.failures[1:] else "")
     return "; ".join(filter(None, parts))
 

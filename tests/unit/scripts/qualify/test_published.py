@@ -19,16 +19,18 @@ def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
     failed = Outcome("", ["round 3: `a | b`\nfailed", "another"], "60 minutes")
     first = published.run_of(Report(COMMIT, 1, ["soak", "rebuild"], outcomes={"soak": failed}), 20)
     second = Report(f"{COMMIT} with uncommitted changes", 2, ["soak"], outcomes={"soak": Outcome(headline="all well")})
-    for run in (published.run_of(second, 30), first, replace(first, release="0.1.0", ended_at=10)):
+    earlier = replace(first, commit="fedcba9876543210", ended_at=15)
+    for run in (published.run_of(second, 30), first, earlier, replace(first, release="0.1.0", ended_at=10)):
         published.record(run)
     rows = [
         line for line in page.read_text().splitlines() if line.startswith(("| `soak`", "| `events`", "| `rebuild`"))
     ]
+    version = f"{__version__}, 01234567"
     assert rows == [
-        f"| `soak` | **failed** | {__version__} | 01234567 | 1 | 60 minutes; `round 3: 'a / b' failed`; and 1 more |",
-        f"| `soak` | passed | {__version__} | 01234567 with uncommitted changes | 2 | all well |",
+        f"| `soak` | **failed** | {version} | 1 | 60 minutes; `round 3: 'a / b' failed`; and 1 more | 1 of 1 |",
+        f"| `soak` | passed | {version} with uncommitted changes | 2 | all well | 1 of 1 |",
         "| `events` | not run |  |  |  |  |",
-        f"| `rebuild` | **failed** | {__version__} | 01234567 | 1 | `did not finish` |",
+        f"| `rebuild` | **failed** | {version} | 1 | `did not finish` | 1 of 1 |",
     ]
 
 
