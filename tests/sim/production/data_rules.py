@@ -41,6 +41,8 @@ class DataObserver(TaskObserver):
         self._checked_backups: set[str] = set()
         self._authors: dict[int, str] = {}  # the hostname behind each write to a volume of one replica
         self._readers: dict[int, str] = {}  # by write: the last hostname to use it under Docker's defaults
+        self._last_hostnames: dict[tuple[str, str], str] = {}  # by service and volume
+        self._default_hostnames: dict[str, str] = {}  # the service of each hostname that Docker's defaults gave out
         self._ticked_writes: dict[str, int] = {}
 
     def ticked(self) -> None:
@@ -75,12 +77,18 @@ class DataObserver(TaskObserver):
     def _check_hostname(self, process: Process, volume: str) -> None:
         """An imported archive has only files, and does not say who wrote them."""
         write = self.lineage.on_disk(process.node, volume)
+        service = process.version.name
+        own = self._last_hostnames.get((service, volume))
+        self._last_hostnames[service, volume] = process.hostname
         if not cluster_spec(self.cluster.store.view()).has_safe_defaults:
+            self._default_hostnames[process.hostname] = service
             self._readers[write] = process.hostname  # the safe defaults adopt the name that a replica has then
             return
         beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
         author = self._authors.get(write, process.hostname)
         is_known = process.hostname in (author, self._readers.get(write))  # a restore brings the author's name back
+        # Under Docker's defaults, another service has not taken over this one's name, any more than a sharer would.
+        is_known |= process.hostname == own and self._default_hostnames.get(author, service) != service
         if sum(other.hostname == process.hostname for other in beside) > 1:
             self._report(f"rule 18: two tasks use {volume} as {process.hostname}")
         elif not is_known and len(beside) == 1 and write not in self._model.archives.values():
