@@ -307,6 +307,8 @@ class Worker:
             if task.id not in self.processes and not TaskState(task.state).is_stopped:
                 version = self._versions[version_id(task.service_id, task.spec_version)]
                 self.processes[task.id] = Process(task.id, self.name, task.slot, version, TaskStatus(TaskState.NEW))
+                if task.state >= TaskState.STARTING:  # as a real worker, which never starts a task twice
+                    self._set_status(self.processes[task.id], state=TaskState.FAILED, error="lost: no record of it")
             if process := self.processes.get(task.id):
                 if process.status.state < TaskState.READY and not TaskState(task.state).is_stopped:
                     self._prepare(process, reports_image_volumes=task.reports_image_volumes)
