@@ -30,7 +30,7 @@ from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS, 
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import claims
-from swarmpy.manager.transfers.requests import obstacle
+from swarmpy.manager.transfers.requests import missing_sources, obstacle
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.affinity import has_affinity
 from swarmpy.manager.volumes.users import VolumeUser, is_away, volume_users
@@ -65,7 +65,7 @@ def abort_reason(view: StoreView, transfer: VolumeTransfer) -> str:
     for node_id in (transfer.node_id, transfer.old_node_id) if needs_source else (transfer.node_id,):
         if is_away(view, node_id) and not turn_wait(view, transfer):  # it may be waiting for that node's reboot
             return f"node {transfer.node_name if node_id == transfer.node_id else transfer.old_node_name} is down"
-    return ""
+    return next(missing_sources(view, transfer), "") if transfer.step is TransferStep.SYNCING else ""
 
 
 def failed(transfer: VolumeTransfer, error: str) -> VolumeTransfer:

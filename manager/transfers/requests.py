@@ -117,6 +117,14 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
         yield f"node {node.name} {UNSAFE_RECEIVER}"
 
 
+def missing_sources(view: StoreView, transfer: VolumeTransfer) -> Iterator[str]:
+    """Yield a message for each volume of a move that its old node has lost, or has only in an earlier state."""
+    claims = affected_claims(view, transfer) if transfer.kind is TransferKind.MOVE else ()
+    for claim in {claim.source: claim for claim in claims if claim.node_id == transfer.old_node_id}.values():
+        if claim.is_missing:
+            yield f"node {claim.node_name} no longer has the data of {claim.source}: see `swarmpy alert issues`"
+
+
 def _data_problems(view: StoreView, transfer: VolumeTransfer, task_count: int) -> Iterator[str]:
     expected = transfer.old_node_name or transfer.node_name
     for volume in transfer.volumes:
@@ -128,10 +136,7 @@ def _data_problems(view: StoreView, transfer: VolumeTransfer, task_count: int) -
         is_own = not is_orphaned(view, claim) and claim.owner not in strayed
         if claim.node_id == transfer.node_id and is_own:
             yield f"{claim.service}.{claim.slot} has its own data in {claim.location}: choose another node"
-    latest = {claim.source: claim for claim in affected_claims(view, transfer) if claim.node_id == transfer.old_node_id}
-    for claim in latest.values() if transfer.kind is TransferKind.MOVE else ():
-        if claim.is_missing:
-            yield f"node {claim.node_name} no longer has the data of {claim.source}: see `swarmpy alert issues`"
+    yield from missing_sources(view, transfer)
     claims = claims_on(view, transfer.volumes)
     for claim in claims if transfer.kind is TransferKind.MOVE else ():
         if claim.node_id == transfer.node_id and claim.is_left_behind and not is_orphaned(view, claim):

@@ -25,6 +25,7 @@ from swarmpy.manager.volumes.affinity import affinity_of, can_store_claims
 from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned
 from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_host, with_reports
+from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model import features
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.service import DataLeftBehind
@@ -275,6 +276,7 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
     """Return a node's volume claims that can be deleted.
 
     A claim on a deleted volume is kept while its task is still stored, since it would be derived from that task again.
+    It is also kept for the commit of a transfer that has pinned it.
     One on a removed node is kept until a user has acknowledged that its data was left behind.
     """
     claims = claims_by(view, "node_id", node_id)
@@ -282,6 +284,7 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
         superseded = (c for c in claims if any(other.used_at > c.used_at for other in _siblings(view, c)))
         return [*(c for c in claims if is_orphaned(view, c)), *(c for c in superseded if not c.is_left_behind)]
     void = [claim for claim in claims if claim.is_void and view.get(TASKS, claim.task_id) is None]
+    void = [claim for claim in void if not (claim.is_pinned and active_transfer(view, claim.source))]
     if len(claims) <= MAX_ORPHANS_PER_NODE:
         return void
     orphans = [

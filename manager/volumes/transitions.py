@@ -137,7 +137,10 @@ def repoint(
     can_store_copy = cluster_level(tx) >= features.VOLUME_COPIES
     users, claims = list(volume_users(tx, volumes)), claims_on(tx, volumes)
     elsewhere = {_key(one) for one in current_claims(tx, volumes) if one.node_id not in (old_node_id, node.id)}
-    elsewhere.difference_update(map(_key, others))
+    # If a user has removed the volume during the transfer, an older copy has become its slot's current one.
+    latest = {_key(claim): claim for claim in claims}.values()
+    removed = (claim for claim in latest if claim.is_pinned and claim.node_id == old_node_id)
+    elsewhere.difference_update(map(_key, (*others, *removed)))
     newest = {_key(claim): claim for claim in claims if _key(claim) not in elsewhere}
     named = {_key(claim): claim for claim in claims if claim.node_id == old_node_id}
     named |= {key: found for key, claim in newest.items() if (found := _inherited_claim(tx, claim, old_node_id))}

@@ -284,6 +284,40 @@ async def test_no_write_is_lost_to_another_operation_during_a_move(world: World,
 
 
 @scenario
+async def test_a_move_fails_if_its_source_is_replaced_after_the_stop(world: World) -> None:
+    async def replace_source() -> None:
+        world.cluster.workers[world.home].ensure_volume(DATA, created_at=world.cluster.clock.now())
+
+    await world.update(placement=Placement(volume_affinity=Affinity.REQUIRE))
+    world.disks.faults["final copy"] = replace_source
+    await world.move()
+    assert "no longer has the data" in (await world.ended()).error
+    assert not world.nodes_of(DATABASE)
+
+
+@scenario
+async def test_an_import_gets_its_replica_although_the_volume_is_removed_meanwhile(world: World) -> None:
+    async def scale(replicas: int) -> None:
+        old = world.cluster.service(DATABASE)
+        spec = to_proto(replace(old.spec, mode=ServiceMode(replicas=replicas)))
+        await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
+
+    world.model.excused.add(DATA)
+    await world.update(placement=Placement(constraints=(f"node.id=={world.third}",)))  # an older copy stays at home
+    await world.update(placement=Placement(volume_affinity=Affinity.REQUIRE))
+    world.disks.durations_s["swap"] = 5.0
+    await world.import_(world.third)
+    await world.until(lambda: world.transfer.step is TransferStep.SWAPPING)
+    await scale(0)
+    await world.cluster.wait(1)
+    world.disks.delete(world.third, DATA, gives_up_data=True)
+    await scale(1)
+    await world.until(lambda: world.transfer.is_committed and world.nodes_of(DATABASE))
+    assert world.nodes_of(DATABASE) == [world.third]
+    assert world.disks.contents[world.third, DATA][:2] == ARCHIVE
+
+
+@scenario
 async def test_a_replica_that_has_failed_over_during_the_copy_ends_the_move(world: World) -> None:
     async def drain() -> None:
         world.model.excused.add(DATA)
