@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError, not_found
+from swarmpy.errors import SwarmError, not_found, precondition
 from swarmpy.manager.backups.images import HeldImage
 from swarmpy.model.backup import BackupPoint, SavedBackup
 from swarmpy.model.backup_history import OwnerRecord, mark_shrunk
@@ -92,6 +92,7 @@ class BackupStore:
             worker.pause(one.volume)
         self.keep_s |= {one.volume: policy.keep_s for one in repositories}
         self.pinned |= {one.volume: list(pinned) for one in repositories}
+        before = {one.volume: worker.volumes[one.volume] for one in repositories if one.volume in worker.volumes}
         self.running += 1
         self.max_running = max(self.max_running, self.running)
         try:
@@ -103,6 +104,8 @@ class BackupStore:
         worker.check_reachable()
         if missing := [one.volume for one in repositories if one.volume not in worker.volumes]:
             raise not_found(f"there is no volume {missing[0]}")
+        if any(worker.volumes[name].created_at != copy.created_at for name, copy in before.items()):
+            raise precondition("the volume was replaced or removed during the backup: try again")
         now, contents = self._clock.now(), self._disks.contents
         return [
             self._save(
