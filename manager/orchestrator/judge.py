@@ -254,6 +254,8 @@ def _lacks_listener(context: ServiceContext, task: Task) -> bool:
         return False
     if service.has_safe_defaults and (is_elsewhere or spec.routes):
         return True
+    if not context.ever_served_ports.isdisjoint(task.closed_ports):
+        return True
     had_ports = service.previous_spec is not None and bool(service.previous_spec.endpoint.ports)
     return task.created_at >= service.updated_at and not (had_ports and not context.proof.served_ports)
 

@@ -11,7 +11,7 @@ from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
-from swarmpy.manager.policy.served_ports import previously_served_ports
+from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, prefers_start_first, trusted_at
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
@@ -116,6 +116,12 @@ class ServiceContext:
         times = (restarting_until(peer, tasks, self.now) for peer, tasks in self._peers())
         self.symptoms.excused_until = max([self.symptoms.excused_until, *times])
         return self.symptoms.excused_until
+
+    @cached_property
+    def ever_served_ports(self) -> Set[TargetPort]:
+        """The ports on which the stored tasks of other templates have listened."""
+        older = (task for task in self.tasks() if task.ready_since and self.has_other_template(task.spec_version))
+        return {port for task in older for port in served_by_task(task, {})}
 
     @property
     def is_paused(self) -> bool:

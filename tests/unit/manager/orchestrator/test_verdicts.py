@@ -286,3 +286,20 @@ async def test_below_the_feature_level_a_verdict_is_derived_and_not_stored():
             service = world.cluster.service("web")
             derived = unstored_verdict(stored_context(world.store.view, service, world.clock.now()))
             assert (service.verdict, derived.state) == (None, state)
+
+
+@pytest.mark.parametrize("has_listened", [True, False])
+async def test_a_change_of_settings_excuses_only_a_port_that_was_never_served(has_listened):
+    def is_deaf(task, uptime_s):
+        return {"ready": True, "closed_ports": CLOSED}
+
+    async with new_world() as world:
+        await world.deploy(is_deaf, is_safe=False)
+        deaf = world.cluster.service("web").spec
+        await world.deploy(serves if has_listened else is_deaf, is_safe=False)
+        await world.run(20)
+        await world.cluster.update_service("web", deaf, rollback=True)
+        await world.run(20)
+        await world.cluster.update_service("web", replace(deaf, labels={**deaf.labels, "team": "a"}))
+        await world.run(20)
+        assert world.verdict().state is (PENDING if has_listened else GOOD)
