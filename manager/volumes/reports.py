@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
 from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
 from swarmpy.model import features
@@ -54,9 +54,9 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     if known is not None and report.has_identities and not claim.is_superseded:
         is_intact = found is not None and found.continues(known)
         if not is_intact and known.removal_key(claim.source) not in report.removed:
-            return replace(claim, is_missing=True, other_copy=_other_copy(claim, known, reports))
+            return replace(claim, is_missing=True, other_copy=_other_copy(view, claim, known, reports))
         if found is not None and is_intact and _is_from_snapshot(view, claim):
-            other = _other_copy(claim, found, reports)
+            other = _other_copy(view, claim, found, reports)
             if other is not None and other.is_newer:
                 # From now on this copy is an earlier state of the data, even if the later one is lost too.
                 later = replace(known, used_at=found.used_at + 1)  # more than a running task can add
@@ -97,12 +97,23 @@ def _is_from_snapshot(view: StoreView, claim: VolumeClaim) -> bool:
     return cluster is not None and bool(claim.task_id) and claim.used_at < cluster.recovered_at
 
 
-def _other_copy(claim: VolumeClaim, known: VolumeCopy, reports: Mapping[str, VolumeReport]) -> OtherCopy | None:
+def _is_uncommitted(view: StoreView, transfer_id: str) -> bool:
+    """Return whether a transfer is known not to have committed. One from before a recovery may have done so since."""
+    transfer, cluster = view.get(VOLUME_TRANSFERS, transfer_id), find_cluster(view)
+    if transfer is None or cluster is None:
+        return False
+    return not transfer.is_committed and transfer.created_at > cluster.recovered_at
+
+
+def _other_copy(
+    view: StoreView, claim: VolumeClaim, known: VolumeCopy, reports: Mapping[str, VolumeReport]
+) -> OtherCopy | None:
     """Return the best volume with files that has the name of a claim's missing copy."""
 
     def is_newer(copy: VolumeCopy) -> bool:
         known_at = max(known.created_at, known.used_at)
         is_transferred = bool(copy.transfer_id) and copy.created_at > known_at
+        is_transferred &= not _is_uncommitted(view, copy.transfer_id)
         return is_transferred or (copy.used_by == slot_key(claim.service, claim.slot) and copy.used_at > known_at)
 
     ranked = [

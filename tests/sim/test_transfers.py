@@ -318,6 +318,20 @@ async def test_an_import_gets_its_replica_although_the_volume_is_removed_meanwhi
 
 
 @scenario
+async def test_the_copy_of_a_canceled_import_is_not_taken_for_newer_data(world: World) -> None:
+    await world.update(placement=Placement(volume_affinity=Affinity.REQUIRE))
+    await world.lose(world.home)
+    world.disks.delete(world.home, DATA, gives_up_data=False)
+    world.cluster.workers[world.home].is_reachable = True
+    await world.cluster.wait(5)
+    world.disks.faults["swap"] = world.cancel_transfer
+    await world.import_(world.other)
+    assert not (await world.ended()).is_committed
+    remedies = [one for issue in await world.cluster.issues() for one in issue.remedies if "adopt" in one.command]
+    assert [one.gives_up_data for one in remedies] == [True]
+
+
+@scenario
 async def test_a_replica_that_has_failed_over_during_the_copy_ends_the_move(world: World) -> None:
     async def drain() -> None:
         world.model.excused.add(DATA)
