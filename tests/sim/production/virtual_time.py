@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import selectors
 
+_MIN_SLEEP_S = 1e-8
+"""asyncio runs a timer up to a nanosecond early, so a loop that waits for less would never let time pass."""
+
 
 class _SkippingSelector(selectors.SelectSelector):
     now_s = 1000.0
@@ -38,4 +41,4 @@ class LoopClock:
         return asyncio.get_running_loop().time()
 
     async def sleep(self, delay_s: float) -> None:
-        await asyncio.sleep(delay_s)
+        await asyncio.sleep(max(delay_s, _MIN_SLEEP_S) if delay_s > 0 else 0)
