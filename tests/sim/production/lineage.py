@@ -98,9 +98,14 @@ class Lineage:
         return [volume for volume, newest in self.newest.items() if newest.last_write and not self.copies(volume)]
 
     def note_destruction(self) -> None:
-        """Call this after a fault or a user's command has deleted copies."""
-        for volume in self.lost():
-            self.newest[volume].is_destroyed = True
+        """Call this after a fault or a user's command has deleted copies.
+
+        A move's old copy is no survivor if its node is already removing it: the new one existed when that was ordered.
+        """
+        removing = {name for name, worker in self._workers.items() if "remove" in worker.transfer_calls}
+        for volume, newest in self.newest.items():
+            if newest.last_write and all(node in removing and name != volume for node, name in self.copies(volume)):
+                newest.is_destroyed = True
 
     def give_up(self, volumes: Iterable[str]) -> None:
         for volume in self.newest.keys() & volumes:
