@@ -20,6 +20,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.transfers import plan
 from swarmpy.manager.transfers.claims import affected_users, left_copies
+from swarmpy.manager.transfers.requests import missing_sources
 from swarmpy.manager.transfers.sources import NodeCalls, Source
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.service import ServiceVersion
@@ -200,9 +201,12 @@ class TransferRunner:
         notes = []
         if not transfer.is_committed:
             await self._try(partial(self._sources[transfer.kind].discard, transfer))
+            is_source_lost = any(missing_sources(self._store.view(), transfer))
             for name in map(transfer.staging_name, transfer.volumes):
                 remove = partial(self._remove_if_present, transfer.node_id, name)
-                if await self._try_on_node(transfer.node_id, remove):
+                if is_source_lost and self._reported_copy(transfer.node_id, name, ""):
+                    notes.append(f"node {transfer.node_name} keeps volume {name}, which may be an incomplete copy")
+                elif await self._try_on_node(transfer.node_id, remove):
                     notes.append(f"volume {name} may be left on node {transfer.node_name}, and can be removed")
         elif transfer.kind is TransferKind.MOVE and transfer.error:
             names = ", ".join(map(transfer.replaced_name, transfer.volumes))

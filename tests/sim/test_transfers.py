@@ -293,6 +293,9 @@ async def test_a_move_fails_if_its_source_is_replaced_after_the_stop(world: Worl
     await world.move()
     assert "no longer has the data" in (await world.ended()).error
     assert not world.nodes_of(DATABASE)
+    kept = world.transfer.staging_name(DATA)
+    assert kept in world.transfer.message
+    assert world.disks.contents[world.other, kept] == world.disks.writes[DATA]
 
 
 @scenario
