@@ -168,8 +168,8 @@ class Dispatcher:
         self._heartbeats.record(session.node_id, session.last_heartbeat_s, period_s)
 
     def is_silent(self, node_id: str) -> bool:
-        """Return whether a node's heartbeat is overdue, so that the stored status of its tasks may be stale."""
-        return self._heartbeats.is_overdue(node_id, self._clock.monotonic())
+        """Return whether a node has no session or an overdue heartbeat, so that its tasks' status may be stale."""
+        return node_id not in self._sessions or self._heartbeats.is_overdue(node_id, self._clock.monotonic())
 
     def report_endpoints(self, node_id: str, revision: int, busy: Iterable[str]) -> None:
         """Record the endpoints revision that a node's data plane has applied, and wake the sessions waiting for it."""

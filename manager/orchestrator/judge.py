@@ -243,7 +243,8 @@ def _judge_loop(context: ServiceContext, last: Task) -> Finding:
 def _lacks_listener(context: ServiceContext, task: Task) -> bool:
     """Return whether a task serves none of its ports, or of its routes, although clients are meant to reach it.
 
-    A worker may have a port that it has never used. That is accepted for a service that had it before its last change.
+    A worker may have a port that it has never used. That is accepted for a service that had it before its last change,
+    unless a version before the task's has served the port.
     """
     service, spec = context.service, context.service.spec
     is_elsewhere = task.status_reason == Reason.LISTENS_ELSEWHERE
@@ -254,7 +255,7 @@ def _lacks_listener(context: ServiceContext, task: Task) -> bool:
         return False
     if service.has_safe_defaults and (is_elsewhere or spec.routes):
         return True
-    if not context.ever_served_ports.isdisjoint(task.closed_ports):
+    if any(context.first_served_by.get(port, math.inf) < task.spec_version for port in task.closed_ports):
         return True
     had_ports = service.previous_spec is not None and bool(service.previous_spec.endpoint.ports)
     return task.created_at >= service.updated_at and not (had_ports and not context.proof.served_ports)

@@ -81,7 +81,7 @@ class VersionProof:
             is_old: returns whether a task has another template than the current version.
             is_previous: returns whether it has that of the last version whose update completed.
             is_leaving: returns whether it has to leave its node, so that it cannot be kept.
-            is_silent: returns whether a node's heartbeat is overdue. Its tasks may have crashed, and prove nothing.
+            is_silent: returns whether a node's heartbeat is overdue. The last old task does not stop for its tasks.
             served_ports: returns the ports that the previous version listened on.
         """
         self._service, self._now, self._since = service, now, since

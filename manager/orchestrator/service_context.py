@@ -118,10 +118,11 @@ class ServiceContext:
         return self.symptoms.excused_until
 
     @cached_property
-    def ever_served_ports(self) -> Set[TargetPort]:
-        """The ports on which the stored tasks of other templates have listened."""
-        older = (task for task in self.tasks() if task.ready_since and self.has_other_template(task.spec_version))
-        return {port for task in older for port in served_by_task(task, {})}
+    def first_served_by(self) -> Mapping[TargetPort, int]:
+        """For each port, the earliest version with another template of which a stored task has listened on it."""
+        others = (task for task in self.tasks() if task.ready_since and self.has_other_template(task.spec_version))
+        newest_first = sorted(others, key=lambda task: -task.spec_version)
+        return {port: task.spec_version for task in newest_first for port in served_by_task(task, {})}
 
     @property
     def is_paused(self) -> bool:
