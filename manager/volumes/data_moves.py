@@ -117,7 +117,8 @@ def _data_locations(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, s
         else:
             yield claim.node_id, claim.location
     # A volume that was removed, or never used, has no claim until its transfer is committed.
-    sources = {one.source for one in claims} | {one.source for one in local_mounts(spec.task)}
+    mounts = () if spec.task.placement.volume_affinity is VolumeAffinity.NONE else local_mounts(spec.task)
+    sources = {one.source for one in claims} | {one.source for one in mounts}
     for transfer in view.all(VOLUME_TRANSFERS):
         if not (transfer.is_committed or transfer.is_canceled or transfer.error):
             for volume in sorted(sources.intersection(transfer.volumes)):

@@ -59,7 +59,8 @@ def locate(
 
     A slot without a claim on a volume inherits those of removed services, so a renamed service finds its data. A
     single replica also inherits those of its service's other slots, as it may have had another number. A service that
-    gets an earlier name back continues from its latest claims, and not from those that it left under that name.
+    gets an earlier name back continues from its latest claims, and not from those that it left under that name. If all
+    of those copies are gone, it inherits the later claims as a new service would.
 
     Args:
         service: the case-folded name. The service need not exist.
