@@ -154,6 +154,8 @@ class PeerMonitor:
             mesh = self.nodes[node_id].mesh
             is_on_mesh = mesh is not None and mesh.address == address
             self._detector.add(node_id, must_answer=is_on_mesh or address in self._contacted.addresses)
+            if self.nodes[node_id].is_down:
+                self._detector.record_report(node_id, self._clock.monotonic())
             prober.add(node_id, address)
         self.addresses = wanted
 
