@@ -89,25 +89,30 @@ class ServiceContext:
         self.symptoms = symptoms or SymptomLog(service.updated_at, is_backdated=True)
         self._network_needs = network_needs
         self._version = version
+        self._slot_tasks, self._served_ports, self._is_silent = slot_tasks, served_ports, is_silent
         self._affinity, self._stays = affinity, stays
         self._lost: dict[str, bool] = {}
         self._differs: dict[int, bool] = {}
         self._is_previous: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
-        self.proof = VersionProof(
-            service,
-            now,
-            since=since,
-            tasks=lambda: (task for task in tasks() if not self.is_on_down_node(task)),
-            lost_tasks=lambda: (
-                task for task in tasks() if task.is_wanted and self.disposition(task) is NodeEffectOnTask.LOST
-            ),
-            slot_tasks=slot_tasks,
+
+    @cached_property
+    def proof(self) -> VersionProof:
+        def is_lost(task: Task) -> bool:
+            return task.is_wanted and self.disposition(task) is NodeEffectOnTask.LOST
+
+        return VersionProof(
+            self.service,
+            self.now,
+            since=self.since,
+            tasks=lambda: (task for task in self.tasks() if not self.is_on_down_node(task)),
+            lost_tasks=lambda: filter(is_lost, self.tasks()),
+            slot_tasks=self._slot_tasks,
             is_old=lambda task: self.has_other_template(task.spec_version),
             is_previous=lambda task: self._has_previous_template(task.spec_version),
             is_leaving=self.is_leaving,
-            is_silent=is_silent,
-            served_ports=served_ports,
+            is_silent=self._is_silent,
+            served_ports=self._served_ports,
         )
 
     @cached_property
