@@ -49,7 +49,9 @@ TARGETS: Final = {
 DOCKER_S: Final = {"create 1": 0.44, "create 10": 1.37, "create 100": 11.05, "remove 50": 4.8, "update 10": 16.3}
 """Recorded for Docker Swarm 20.10.24 on 2 cores; used if Docker is not measured in this run."""
 TIMEOUT_S: Final = 120.0
-SETTLE_S: Final = 1.0  # before each measurement: container cleanup continues after a service is gone
+SETTLE_S: Final = 1.0
+MAX_SETTLE_WINDOWS: Final = 30
+MAX_IDLE_CORES: Final = 0.3
 
 
 class SwarmDriver(Protocol):
@@ -145,6 +147,21 @@ class DockerDriver:
         await until(all_run, what="Docker runs all tasks", deadline_s=TIMEOUT_S)
 
 
+async def wait_until_idle() -> None:
+    """Wait for the cleanup of containers, which continues after their service is gone."""
+    for _ in range(MAX_SETTLE_WINDOWS):
+        before_s = _busy_cpu_s()
+        await asyncio.sleep(SETTLE_S)
+        if _busy_cpu_s() - before_s < MAX_IDLE_CORES * SETTLE_S:
+            return
+    print("warning: the machine is still busy")
+
+
+def _busy_cpu_s() -> float:
+    user, nice, system = map(int, Path("/proc/stat").read_text().split()[1:4])
+    return (user + nice + system) / os.sysconf("SC_CLK_TCK")
+
+
 def memory_label(size: int) -> str:
     return f"MB with {size}"
 
@@ -154,7 +171,7 @@ async def measure_round(swarm: SwarmDriver, sizes: list[int], round_: int, *, on
     taken: dict[str, float] = {}
 
     async def timed(what: str, operation: Any) -> None:
-        await asyncio.sleep(SETTLE_S)
+        await wait_until_idle()
         started_s = time.perf_counter()
         await operation
         taken[what] = time.perf_counter() - started_s
