@@ -209,11 +209,15 @@ async def test_volumes_of_the_last_release_keep_their_data(registry, tmp_path):
         async def are_named():
             return (await node.cli("volume", "ls", "-q")).out.count("s2_app-") == 4
 
+        def worker_problems():
+            return "\n".join(line for line in node.log().splitlines() if "warning" in line or "error" in line)
+
         await until(are_named, what="the running tasks' volumes have names")
         assert "up to date" in (await projects[1].deploy(1, ["/data"])).out
         assert await wait_for_tasks(cluster, "s1_app", 1) == tasks
         for replicas, project in projects.items():
             deployed = await project.deploy(2, ["/data"], replicas=2)
-            assert await project.sh("cat /app/code /data/rows", slot=replicas) == "2old", deployed.err
+            details = f"{deployed.err}\n{worker_problems()}"
+            assert await project.sh("cat /app/code /data/rows", slot=replicas) == "2old", details
         assert deployed.err.count("s2_app-") == 4, "the backup before an update knows each replica's volumes"
         assert named.source in (await node.cli("volume", "ls", "-q")).out.split()
