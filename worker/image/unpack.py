@@ -22,11 +22,13 @@ from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import DIFF_ID_LABEL, UPLOADED_LABEL, LayerOrigin, chain_ids, classify_error
 
 SIZE_CHECK_INTERVAL_S: Final = 0.5
-"""Interval for checking a layer's size while it is unpacked. It can overshoot the limit between checks.
+"""Shortest interval for checking a layer's size while it is unpacked. It can overshoot the limit between checks.
 
 Small layers usually finish before the first check, but are monitored too: a huge file of zeros compresses to a few
 bytes.
 """
+MAX_UNPACK_BYTES_PER_S: Final = 2 << 30
+"""An upper estimate for one thread that hashes and writes a layer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,13 +144,15 @@ class LayerUnpacker:
         return applied
 
     async def _enforce_size_limit(self, job: _LayerUnpackJob, key: str) -> None:
+        """A check scans every file of the layer, so the next is due only when the layer could reach its limit."""
+        headroom_bytes = job.max_bytes
         while True:
-            await self._clock.sleep(SIZE_CHECK_INTERVAL_S)
+            await self._clock.sleep(max(SIZE_CHECK_INTERVAL_S, headroom_bytes / MAX_UNPACK_BYTES_PER_S))
             try:
-                used = await job.snapshots.usage(key)
+                headroom_bytes = job.max_bytes - (await job.snapshots.usage(key)).size_bytes
             except SwarmError:
-                continue  # fails if a file vanishes during the scan; the finished layer is measured again
-            if used.size_bytes > job.max_bytes:
+                headroom_bytes = 0  # fails if a file vanishes during the scan; the finished layer is measured again
+            if headroom_bytes < 0:
                 raise self._size_error(job)
 
     def _size_error(self, job: _LayerUnpackJob) -> SwarmError:

@@ -76,12 +76,14 @@ class FakeContainerd:
             raise not_found(f"there is no snapshot {key}")
 
 
-async def unpack(client: FakeContainerd, *, at_fetch: Any = None, limits: UnpackLimits | None = None) -> str:
+async def unpack(
+    client: FakeContainerd, *, at_fetch: Any = None, limits: UnpackLimits | None = None, clock=None
+) -> str:
     async def fetched(layer: Descriptor) -> None:
         if at_fetch is not None:
             at_fetch()
 
-    unpacker = LayerUnpacker("fake", limits or UnpackLimits(1 << 40, 1 << 40), InstantClock())
+    unpacker = LayerUnpacker("fake", limits or UnpackLimits(1 << 40, 1 << 40), clock or InstantClock())
     return await unpacker.unpack(
         cast(ContainerdConnection, client), LAYERS, DIFF_IDS, "web:1", fetched=fetched, watch=lambda layer, there: None
     )
@@ -123,3 +125,18 @@ async def test_size_limit_applies_to_small_compressed_layers() -> None:
         await unpack(client)
     assert caught.value.code is Code.RESOURCE_EXHAUSTED
     assert client.made == {}
+
+
+async def test_layer_is_scanned_only_when_it_could_have_reached_its_limit() -> None:
+    clock, scans = InstantClock(), []
+
+    class GrowingLayer(FakeContainerd):
+        async def usage(self, key):
+            scans.append(sum(clock.slept))
+            return containerd.SnapshotUsage(int(scans[-1] * (1 << 30)), 1)
+
+    client = GrowingLayer()
+    client.endless.add(DIFF_IDS[0])
+    with pytest.raises(SwarmError, match="exceeds the limit"):
+        await unpack(client, limits=UnpackLimits(32 << 30, 1 << 40), clock=clock)
+    assert scans == [16, 24, 28, 30, 31, 31.5, 32, 32.5]
