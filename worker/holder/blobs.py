@@ -108,8 +108,8 @@ class HeldBlobs:
             raise _corrupt_error(layer, "it has another size than the manifest declares")
         found, size_bytes = hashlib.sha256(), 0
         async with aclosing(decompress_stream(self._client.content.read(layer.digest), f"layer {layer.digest}")) as tar:
-            async for data in tar:
-                await asyncio.to_thread(found.update, data)
+            data = await anext(tar, None)
+            while data is not None:
                 size_bytes += len(data)
                 if size_bytes > max_bytes:
                     raise SwarmError(
@@ -117,6 +117,9 @@ class HeldBlobs:
                         f"layer {layer.digest} exceeds {human_bytes(max_bytes)} when unpacked: make it smaller, or "
                         "raise max_unpacked_layer in the nodes' configuration",
                     )
+                hashed = asyncio.get_running_loop().run_in_executor(None, found.update, data)
+                data = await anext(tar, None)  # decompressed while the thread hashes
+                await hashed
         # A snapshot's name is the digest of a short text, which must not pass for a layer.
         if f"sha256:{found.hexdigest()}" != layer.diff_id or 0 < size_bytes < _TAR_BLOCK_BYTES:
             raise _corrupt_error(layer, f"it is not the archive {layer.diff_id} that the image declares")
