@@ -73,7 +73,7 @@ class ScriptedExecutor:
         return StartedProcess(42, 1)
 
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
-        self.calls.append(f"name the volumes of {assignment.id}")
+        self._record_call("name the volumes of", assignment.id)
         return ()
 
     def stop_signal(self, assignment: Assignment) -> int:

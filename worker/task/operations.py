@@ -39,6 +39,7 @@ RETRY_TIMEOUT_S: Final = 30.0
 OOM_BLAME_S: Final = 10.0
 """How long after the OOM kill of one of its processes a task's failure is attributed to that."""
 
+_NAMING_ATTEMPTS: Final = 15
 _CLEANUP_OPERATIONS: Final = frozenset(
     {TaskOperationKind.SIGNAL, TaskOperationKind.KILL, TaskOperationKind.RELEASE, TaskOperationKind.REMOVE}
 )
@@ -269,14 +270,19 @@ class TaskOperations:
     async def adopt_image_volumes(self, tracked: TrackedTask) -> None:
         """Keep the data of a task that has started with anonymous volumes, as before an upgrade."""
         executor = self.executor(tracked)
-        try:
-            with error_boundary(f"name the volumes of task {tracked.id}"):
-                paths = await executor.adopt_image_volumes(tracked.assignment) if executor is not None else ()
-        except SwarmError as error:  # its release tries again
-            _log.warning("image_volume_not_adopted", task=tracked.id, error=error.message)
-        else:
-            if not tracked.status.state.is_stopped:
-                self.publish(tracked, save=False, image_volumes=paths)
+        for _ in range(_NAMING_ATTEMPTS):  # its release tries once more
+            try:
+                with error_boundary(f"name the volumes of task {tracked.id}"):
+                    paths = await executor.adopt_image_volumes(tracked.assignment) if executor is not None else ()
+            except SwarmError as error:
+                _log.warning("image_volume_not_adopted", task=tracked.id, error=error.message)
+                await self._clock.sleep(RETRY_TIMEOUT_S / _NAMING_ATTEMPTS)
+                if tracked.status.state.is_stopped:
+                    return
+            else:
+                if not tracked.status.state.is_stopped:
+                    self.publish(tracked, save=False, image_volumes=paths)
+                return
 
     async def _start(self, tracked: TrackedTask) -> None:
         self._enter(tracked, TaskState.STARTING, "starting")

@@ -45,6 +45,10 @@ class ContainerFiles:
         self.sent = WritableCopies(task_directory)
         self.searched_marker = self.root / "searched"  # the stopped task's unsaved files have been kept
 
+    def renamed_marker(self, anonymous_volume: str) -> Path:
+        """Return the file that records that one of the running task's anonymous volumes has got a name."""
+        return self.root / f"renamed-{anonymous_volume}"
+
     def for_task(self, task_id: str) -> ContainerFiles:
         """Return the files of another task."""
         return ContainerFiles(self._task.with_name(task_id))

@@ -11,6 +11,7 @@ from typing import Final
 import structlog
 
 from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.files import write_atomic
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths
 from swarmpy.model.mounts import PLACEHOLDER_FILES, normalize_path
@@ -18,6 +19,7 @@ from swarmpy.model.volume_transfer import replaced_name
 from swarmpy.trees import iter_names
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd import types
+from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.protocol import MissingImageVolumesError
 from swarmpy.worker.image.types import Image
@@ -48,20 +50,24 @@ class ImageVolumes:
         if task.reports_image_volumes and (paths := await self.unnamed_paths(task, image.config.volumes, root)):
             raise MissingImageVolumesError(paths)
 
-    async def adopt(self, task: Assignment, *, is_running: bool) -> list[str]:
+    async def adopt(self, task: Assignment, files: ContainerFiles, *, is_running: bool) -> list[str]:
         """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.
 
         An earlier volume of that name is kept under another. It wins against that of a stopped task, which is kept too.
-        Return the new names.
+        Return the new names, including those that an earlier call has given.
         """
         store = self._catalog.local
         mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
         names = []
         for mount in filter(is_image_volume, mounts):
             anonymous = anonymous_name(task.id, normalize_path(mount.target))
+            name, marker = expand(mount.source, task, self._node()), files.renamed_marker(anonymous)
             if await asyncio.to_thread(store.find, anonymous) is None:
+                if marker.exists():
+                    names.append(name)
                 continue
-            name = expand(mount.source, task, self._node())
+            if is_running:
+                await asyncio.to_thread(write_atomic, marker, b"", durable=False)
             async with self._catalog.lock(name):
                 other = replaced_name(name, task.id)
                 if not is_running and await asyncio.to_thread(store.find, name) is not None:

@@ -117,9 +117,10 @@ class VolumeRefiller:
         self, task: Assignment, names: Collection[str], files: ContainerFiles, root: _Root
     ) -> None:
         """Record that a running task's image has populated these volumes, so they can get the files of the next."""
-        for volume in (one for one in await self._volumes(task, files) if one.name in names):
-            await self._list_image(volume, root)
-            await self._processes.run(partial(image_files.record_origin, volume.files))
+        for volume in await self._volumes(task, files):
+            if volume.name in names and not volume.files.origin.exists():
+                await self._list_image(volume, root)
+                await self._processes.run(partial(image_files.record_origin, volume.files))
 
     async def _refill(self, volume: _PopulatedVolume, root: _Root) -> str:
         found = await self._compare(volume)

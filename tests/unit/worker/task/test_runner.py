@@ -280,6 +280,14 @@ async def test_naming_of_volumes_is_repeated_after_a_restart() -> None:
         assert harness.executor.calls == ["adopt a", "name the volumes of a"]
 
 
+async def test_naming_of_volumes_is_repeated_after_an_error() -> None:
+    async with runner_harness(record(TaskState.RUNNING), a=FOUND) as harness:
+        harness.executor.errors["name the volumes of"] = [SwarmError(Code.UNAVAILABLE, "containerd is restarting")]
+        await harness.put(msgspec.structs.replace(assignment(), reports_image_volumes=True))
+        await harness.clock.advance(60.0)
+        assert harness.executor.calls.count("name the volumes of a") == 2
+
+
 async def test_nothing_happens_to_a_recovered_task_before_the_inventory() -> None:
     async with runner_harness(record(TaskState.READY), a=FOUND) as harness:
         assert harness.executor.calls == ["adopt a"]
