@@ -204,8 +204,8 @@ class TransferRunner:
             is_source_lost = any(missing_sources(self._store.view(), transfer))
             for name in map(transfer.staging_name, transfer.volumes):
                 remove = partial(self._remove_if_present, transfer.node_id, name)
-                if is_source_lost and self._reported_copy(transfer.node_id, name, ""):
-                    notes.append(f"node {transfer.node_name} keeps volume {name}, which may be an incomplete copy")
+                if is_source_lost:
+                    notes.append(f"node {transfer.node_name} keeps whatever it has copied, in volume {name}")
                 elif await self._try_on_node(transfer.node_id, remove):
                     notes.append(f"volume {name} may be left on node {transfer.node_name}, and can be removed")
         elif transfer.kind is TransferKind.MOVE and transfer.error:
