@@ -153,7 +153,7 @@ class ExecutorHarness:
             teardown=self.ending,
             relief=relief,
             unsaved=self.unsaved,
-            image_volumes=ImageVolumes(catalog, self.rootfs, node_facts),
+            image_volumes=ImageVolumes(catalog, self.rootfs, node_facts, self.containerd.tasks.list),
             refiller=VolumeRefiller(catalog, self.containerd, self.rootfs, ForkServerClient(), node_facts),
             directories=self.directories,
             logs=self.logs,

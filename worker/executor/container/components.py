@@ -221,7 +221,7 @@ class ContainerSubsystem:
             teardown=self._make_teardown(networks, files, directories, logs, outputs, cgroups),
             relief=relief,
             unsaved=self.unsaved_files,
-            image_volumes=ImageVolumes(self.volume_catalog, self.rootfs, node),
+            image_volumes=ImageVolumes(self.volume_catalog, self.rootfs, node, self.client.tasks.list),
             refiller=VolumeRefiller(self.volume_catalog, self.client, self.rootfs, processes, node),
             directories=directories,
             logs=logs,

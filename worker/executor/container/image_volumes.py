@@ -11,6 +11,7 @@ from typing import Final
 import structlog
 
 from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.errors import SwarmError
 from swarmpy.files import write_atomic
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths
@@ -19,6 +20,7 @@ from swarmpy.model.volume_transfer import replaced_name
 from swarmpy.trees import iter_names
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd import types
+from swarmpy.worker.containerd.task_list import ListProcesses
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.protocol import MissingImageVolumesError
@@ -35,8 +37,14 @@ _log: Final = structlog.get_logger()
 class ImageVolumes:
     """Finds the paths that need a named volume, and names anonymous ones. Every step can be repeated."""
 
-    def __init__(self, catalog: VolumeCatalog, rootfs: RootfsAccess, node: Callable[[], NodeInfoForTasks]) -> None:
-        self._catalog, self._rootfs, self._node = catalog, rootfs, node
+    def __init__(
+        self,
+        catalog: VolumeCatalog,
+        rootfs: RootfsAccess,
+        node: Callable[[], NodeInfoForTasks],
+        processes: ListProcesses,
+    ) -> None:
+        self._catalog, self._rootfs, self._node, self._processes = catalog, rootfs, node, processes
 
     async def unnamed_paths(self, task: Assignment, image_volumes: Iterable[str], root: _Root) -> tuple[str, ...]:
         """Return the paths at which a task would write data to an anonymous volume."""
@@ -66,16 +74,25 @@ class ImageVolumes:
                 if marker.exists():
                     names.append(name)
                 continue
-            if is_running:
-                await asyncio.to_thread(write_atomic, marker, b"", durable=False)
             async with self._catalog.lock(name):
-                other = replaced_name(name, task.id)
-                if not is_running and await asyncio.to_thread(store.find, name) is not None:
-                    name = other
+                other, exists = replaced_name(name, task.id), await asyncio.to_thread(store.find, name) is not None
+                if not is_running:
+                    name = other if exists else name
+                elif exists and await self._catalog.running_users(name, self._processes) - {task.id}:
+                    continue  # a successor writes to it, so this task's volume is named at its release
+                else:
+                    await asyncio.to_thread(_mark, marker)
                 await run_to_completion(asyncio.to_thread(store.give_name, anonymous, name, mount.labels, other))
             _log.info("anonymous_volume_named", task=task.id, volume=name)
             names.append(name)
         return names
+
+
+def _mark(marker: Path) -> None:
+    try:
+        write_atomic(marker, b"", durable=False)
+    except SwarmError as error:  # a full disk must not keep a volume from its name
+        _log.warning("volume_rename_not_recorded", error=error.message)
 
 
 def _has_only_placeholders(directory: Path) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 from msgspec.structs import replace
 
@@ -14,15 +16,36 @@ from tests.support.container_tasks import task
 from tests.support.executor_harness import FakeRootfs, node_facts
 from tests.support.volume_node import VolumeNode
 
+NAME, ANONYMOUS = volume_name("", "web", "/data"), anonymous_name("one", "/data")
 
-@pytest.mark.parametrize("was_anonymous", [True, False])
-async def test_a_restarted_worker_knows_which_volumes_the_running_image_populated(tmp_path, was_anonymous):
-    node, files, name = VolumeNode(tmp_path), ContainerFiles(tmp_path), volume_name("", "web", "/data")
-    files.create_directory()
-    node.volumes.ensure(anonymous_name("one", "/data") if was_anonymous else name)
+
+async def adopt(node, directory):
     running = task("one")
     named = add_image_volumes(running.version.task, ServiceSpec(name="web", task=running.version.task), ["/data"])
     running = replace(running, version=replace(running.version, task=named))
-    for _ in range(2):
-        volumes = ImageVolumes(node.catalog, FakeRootfs(tmp_path), node_facts)
-        assert await volumes.adopt(running, files, is_running=True) == ([name] if was_anonymous else [])
+    volumes = ImageVolumes(node.catalog, FakeRootfs(directory), node_facts, node.containerd.tasks.list)
+    return await volumes.adopt(running, ContainerFiles(directory), is_running=True)
+
+
+@pytest.mark.parametrize(("volume", "names"), [(ANONYMOUS, [NAME]), (NAME, [])])
+async def test_a_restarted_worker_knows_which_volumes_the_running_image_populated(tmp_path, volume, names):
+    node = VolumeNode(tmp_path)
+    ContainerFiles(tmp_path).create_directory()
+    node.volumes.ensure(volume)
+    assert [await adopt(node, tmp_path) for _ in range(2)] == [names, names]
+
+
+async def test_a_volume_is_named_although_its_marker_cannot_be_written(tmp_path):
+    node = VolumeNode(tmp_path)
+    node.volumes.ensure(ANONYMOUS)
+    assert await adopt(node, tmp_path / "missing") == [NAME]
+
+
+@pytest.mark.parametrize(("users", "names"), [({"successor"}, []), (set(), [NAME])])
+async def test_only_a_volume_that_is_not_in_use_gives_up_its_name(tmp_path, users, names):
+    node = VolumeNode(tmp_path)
+    node.volumes.ensure(ANONYMOUS)
+    node.volumes.ensure(NAME)
+    node.catalog.running_users = AsyncMock(return_value=users)
+    assert await adopt(node, tmp_path) == names
+    assert bool(node.volumes.find(ANONYMOUS)) == bool(users)
