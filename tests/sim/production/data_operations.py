@@ -50,8 +50,14 @@ class DataOperations(Actor):
         return await self._start("Transfers/MoveVolume", volume, may_refuse, name=volume, to_node=node)
 
     async def _damage_copy(self) -> None:
-        """Drop the last write from the copy that has just been completed, as a faulty rsync could."""
-        del self.cluster.disks.contents[self.cluster.disks.last_copy][-1:]
+        """Drop the last write from the copy that has just been completed, as a faulty rsync could.
+
+        That happens once to a copy, since a move is right to fail if every pass is damaged.
+        """
+        disks = self.cluster.disks
+        if disks.last_copy not in disks.damaged:
+            disks.damaged.add(disks.last_copy)
+            del disks.contents[disks.last_copy][-1:]
 
     @operation(0.5)
     async def decline_restore(self) -> None:

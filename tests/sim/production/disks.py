@@ -41,6 +41,7 @@ class Disks:
         self.refusals: dict[str, SwarmError] = {}
         self.durations_s: dict[str, float] = {}
         self.last_copy = "", ""
+        self.damaged: set[tuple[str, str]] = set()
 
     def tick(self) -> None:
         """Let every running task write to each of its volumes, except for the task that only loads a dump."""
