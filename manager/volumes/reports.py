@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
+from swarmpy.manager.volumes.location import is_orphaned
 from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
 from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
@@ -50,6 +51,8 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     report = reports.get(claim.node_id)
     if report is None or claim.is_directory:
         return claim
+    if claim.is_void and report.has_identities and is_orphaned(view, claim):
+        return claim  # it awaits deletion: a new volume of that name has another service's data and hostname
     found, known = report.copies.get(claim.source), claim.copy
     if known is not None and report.has_identities and not claim.is_superseded:
         is_intact = found is not None and found.continues(known)

@@ -12,9 +12,11 @@ from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.manager.volumes.location import locate
+from swarmpy.manager.volumes.reports import with_reports
 from swarmpy.model import features
 from swarmpy.model.node import Capability
 from swarmpy.model.states import Availability, Defaults, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from tests.support.store import put
 from tests.support.volume_swarm import PER_SLOT, database, three_nodes
 
@@ -103,6 +105,17 @@ async def test_services_that_share_a_volume_neither_swap_nor_share_names():
         for name in ("first", "second"):
             await swarm.deploy(database(name=name))
         assert len({names(swarm, name)[0] for name in ("db2", "first", "second")}) == 3
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_new_volume_does_not_bring_back_the_claim_and_the_name_of_a_removed_service(is_removed):
+    async with one_node() as swarm:
+        await swarm.deploy(database())
+        void = replace(locate(swarm.store.view(), "db", 1)["db"].own, is_void=True)
+        if is_removed:
+            await swarm.remove("db")
+        reports = {"a": VolumeReport({"db": VolumeCopy(created_at=2000.0)})}
+        assert with_reports(swarm.store.view(), void, reports).has_data != is_removed
 
 
 async def test_volume_that_is_restored_before_any_deploy_names_its_first_replica():
