@@ -256,7 +256,7 @@ class ContainerExecutor:
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         async with self._teardown.task_lock(assignment.id):
             # The names come first, since a successor would create empty volumes under them.
-            names = await self._image_volumes.adopt(assignment, self._files(assignment.id), is_running=True)
+            names = await self._image_volumes.adopt_running(assignment, self._files(assignment.id))
             config, root = self.image_config(assignment.id), await self._images.mounts(assignment.id)
             await self._refiller.record_origins(assignment, names, self._files(assignment.id), root)
             return await self._image_volumes.unnamed_paths(assignment, config.volumes if config else (), root)
@@ -367,7 +367,7 @@ class ContainerExecutor:
             await self._unsaved.rescue(assignment)
         if writable_archives(assignment.version.task.container):
             await run_tree_operation(self._files(assignment.id).sent.delete)
-        await self._image_volumes.adopt(assignment, self._files(assignment.id), is_running=False)
+        await self._image_volumes.adopt_stopped(assignment)
         await self._relief.after_release(assignment, was_stopped=assignment.id in self._signalled)
         self._release_ports(assignment, host_ports)
         self._forget(assignment.id)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -16,6 +16,7 @@ from swarmpy.files import write_atomic
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths
 from swarmpy.model.mounts import PLACEHOLDER_FILES, normalize_path
+from swarmpy.model.spec import Mount
 from swarmpy.model.volume_transfer import replaced_name
 from swarmpy.trees import iter_names
 from swarmpy.worker.assignments import Assignment
@@ -58,34 +59,50 @@ class ImageVolumes:
         if task.reports_image_volumes and (paths := await self.unnamed_paths(task, image.config.volumes, root)):
             raise MissingImageVolumesError(paths)
 
-    async def adopt(self, task: Assignment, files: ContainerFiles, *, is_running: bool) -> list[str]:
+    async def adopt_running(self, task: Assignment, files: ContainerFiles) -> list[str]:
         """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.
 
-        An earlier volume of that name is kept under another. It wins against that of a stopped task, which is kept too.
-        Return the new names, including those that an earlier call has given.
+        An earlier volume of that name is kept under another. If a successor is using it, the task's own volume is left
+        to `adopt_stopped`. Return the new names, including those that an earlier call has given.
         """
-        store = self._catalog.local
-        mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
         names = []
-        for mount in filter(is_image_volume, mounts):
-            anonymous = anonymous_name(task.id, normalize_path(mount.target))
-            name, marker = expand(mount.source, task, self._node()), files.renamed_marker(anonymous)
-            if await asyncio.to_thread(store.find, anonymous) is None:
+        for mount, anonymous, name in self._renames(task):
+            marker = files.renamed_marker(anonymous)
+            if not await self._exists(anonymous):
                 if marker.exists():
                     names.append(name)
                 continue
             async with self._catalog.lock(name):
-                other, exists = replaced_name(name, task.id), await asyncio.to_thread(store.find, name) is not None
-                if not is_running:
-                    name = other if exists else name
-                elif exists and await self._catalog.running_users(name, self._processes) - {task.id}:
-                    continue  # a successor writes to it, so this task's volume is named at its release
-                else:
-                    await asyncio.to_thread(_mark, marker)
-                await run_to_completion(asyncio.to_thread(store.give_name, anonymous, name, mount.labels, other))
-            _log.info("anonymous_volume_named", task=task.id, volume=name)
+                if await self._exists(name) and await self._catalog.running_users(name, self._processes) - {task.id}:
+                    continue
+                await asyncio.to_thread(_mark, marker)
+                await self._rename(task, mount, anonymous, name)
             names.append(name)
         return names
+
+    async def adopt_stopped(self, task: Assignment) -> None:
+        """Rename a stopped task's anonymous volumes likewise. One whose name is taken is kept under another."""
+        for mount, anonymous, name in self._renames(task):
+            if await self._exists(anonymous):
+                async with self._catalog.lock(name):
+                    free_name = replaced_name(name, task.id) if await self._exists(name) else name
+                    await self._rename(task, mount, anonymous, free_name)
+
+    def _renames(self, task: Assignment) -> Iterator[tuple[Mount, str, str]]:
+        """Yield each image volume of a task, with its anonymous name and its permanent one."""
+        mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
+        for mount in filter(is_image_volume, mounts):
+            yield mount, anonymous_name(task.id, normalize_path(mount.target)), expand(mount.source, task, self._node())
+
+    async def _exists(self, name: str) -> bool:
+        return await asyncio.to_thread(self._catalog.local.find, name) is not None
+
+    async def _rename(self, task: Assignment, mount: Mount, anonymous: str, name: str) -> None:
+        displaced = replaced_name(name, task.id)
+        await run_to_completion(
+            asyncio.to_thread(self._catalog.local.give_name, anonymous, name, mount.labels, displaced)
+        )
+        _log.info("anonymous_volume_named", task=task.id, volume=name)
 
 
 def _mark(marker: Path) -> None:

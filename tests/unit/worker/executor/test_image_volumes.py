@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from unittest.mock import AsyncMock
-
 import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.image_volumes import add_image_volumes, volume_name
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.volume_transfer import replaced_name
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.volume.store import anonymous_name
@@ -19,12 +18,18 @@ from tests.support.volume_node import VolumeNode
 NAME, ANONYMOUS = volume_name("", "web", "/data"), anonymous_name("one", "/data")
 
 
-async def adopt(node, directory):
+def upgraded_task():
     running = task("one")
     named = add_image_volumes(running.version.task, ServiceSpec(name="web", task=running.version.task), ["/data"])
-    running = replace(running, version=replace(running.version, task=named))
-    volumes = ImageVolumes(node.catalog, FakeRootfs(directory), node_facts, node.containerd.tasks.list)
-    return await volumes.adopt(running, ContainerFiles(directory), is_running=True)
+    return replace(running, version=replace(running.version, task=named))
+
+
+def image_volumes(node, directory):
+    return ImageVolumes(node.catalog, FakeRootfs(directory), node_facts, node.processes)
+
+
+async def adopt(node, directory):
+    return await image_volumes(node, directory).adopt_running(upgraded_task(), ContainerFiles(directory))
 
 
 @pytest.mark.parametrize(("volume", "names"), [(ANONYMOUS, [NAME]), (NAME, [])])
@@ -41,11 +46,21 @@ async def test_a_volume_is_named_although_its_marker_cannot_be_written(tmp_path)
     assert await adopt(node, tmp_path / "missing") == [NAME]
 
 
-@pytest.mark.parametrize(("users", "names"), [({"successor"}, []), (set(), [NAME])])
-async def test_only_a_volume_that_is_not_in_use_gives_up_its_name(tmp_path, users, names):
+@pytest.mark.parametrize(("is_running", "names"), [(True, []), (False, [NAME])])
+async def test_only_a_volume_that_is_not_in_use_gives_up_its_name(tmp_path, is_running, names):
     node = VolumeNode(tmp_path)
     node.volumes.ensure(ANONYMOUS)
     node.volumes.ensure(NAME)
-    node.catalog.running_users = AsyncMock(return_value=users)
+    node.add_user("successor", NAME, is_running=is_running)
     assert await adopt(node, tmp_path) == names
-    assert bool(node.volumes.find(ANONYMOUS)) == bool(users)
+    assert bool(node.volumes.find(ANONYMOUS)) == is_running
+
+
+@pytest.mark.parametrize("origins", [{NAME: ANONYMOUS}, {NAME: NAME, replaced_name(NAME, "one"): ANONYMOUS}])
+async def test_a_stopped_task_keeps_its_data_without_displacing_another_volume(tmp_path, origins):
+    node = VolumeNode(tmp_path)
+    for name in origins.values():
+        node.volumes.ensure(name)
+        (node.volumes.data_dir(name) / "origin").write_text(name)
+    await image_volumes(node, tmp_path).adopt_stopped(upgraded_task())
+    assert {name: (node.volumes.data_dir(name) / "origin").read_text() for name in origins} == origins
