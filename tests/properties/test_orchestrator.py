@@ -7,10 +7,11 @@ from collections import Counter
 
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from swarmpy.manager.orchestrator.restart import MAX_BACKOFF_S, backoff_s
+from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.spec import RestartPolicy, TaskSpec, UpdateConfig
 from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
@@ -216,6 +217,10 @@ def test_a_broken_update_pauses_for_the_same_reason_under_any_leader(
     def script(task: Task) -> TaskBehavior:
         return TaskBehavior.FAIL if task.spec_version == 2 and task.slot in broken else TaskBehavior.SERVE
 
+    failing = {slot for slot in broken if slot <= replicas}
+    all_but_last = set(range(1, replicas))
+    if order is UpdateOrder.STOP_FIRST and parallelism and all_but_last and all_but_last <= failing:
+        assume(len(all_but_last) / replicas > ratio)  # the next test has the other case, which ends at a deadline
     rng = random.Random(seed)
     update = UpdateConfig(parallelism=parallelism, order=order, max_failure_ratio=ratio)
     once = TaskSpec(restart=RestartPolicy(delay_s=300.0))
@@ -231,9 +236,24 @@ def test_a_broken_update_pauses_for_the_same_reason_under_any_leader(
         status = planning.service().update_status
         if status.state in (UpdateState.PAUSED, UpdateState.COMPLETED):
             break
-    failing = {slot for slot in broken if slot <= replicas}
     assert status.state is (UpdateState.PAUSED if len(failing) / replicas > ratio else UpdateState.COMPLETED)
     if status.state is UpdateState.PAUSED:
         assert "due to failure or early termination of task" in status.message
         if order is UpdateOrder.START_FIRST:
             assert len(serving_slots(planning)) == replicas
+
+
+@pytest.mark.parametrize("parallelism", [1, 2, 3])
+def test_tolerated_failures_do_not_stop_the_last_old_task_for_an_unproven_version(parallelism: int) -> None:
+    planning = cluster(script=lambda task: TaskBehavior.FAIL if task.spec_version == 2 else TaskBehavior.SERVE)
+    update = UpdateConfig(parallelism=parallelism, order=UpdateOrder.STOP_FIRST, max_failure_ratio=0.6)
+    slow = TaskSpec(restart=RestartPolicy(delay_s=300.0))
+    planning.create(service_spec(replicas=2, update=update, task=slow))
+    planning.settle()
+    planning.update(service_spec(replicas=2, update=update, image="app:2", task=slow))
+    end_at = planning.now + progress_deadline_s(planning.service()) + 60
+    while planning.now < end_at:
+        if not (planning.plan() or planning.step()):
+            planning.now += 5
+        assert 2 in serving_slots(planning)
+    assert planning.service().update_status.state is UpdateState.PAUSED
