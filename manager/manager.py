@@ -72,6 +72,7 @@ from swarmpy.manager.hooks.loop import HookRunner
 from swarmpy.manager.images.loop import ImageReplicator
 from swarmpy.manager.leadership.consensus import LeaderTracker
 from swarmpy.manager.leadership.control_loops import AuxiliaryLoops, ControlLoop, ControlLoopSupervisor
+from swarmpy.manager.leadership.full_log import FullLogMonitor
 from swarmpy.manager.leadership.initial_state import ClusterInitializer
 from swarmpy.manager.leadership.loop_failure import LoopFailureHandler
 from swarmpy.manager.leadership.stall_detector import RaftStallDetector
@@ -218,7 +219,13 @@ class Manager:
 
     @cached_property
     def _link_monitor(self) -> LinkMonitor:
-        return LinkMonitor(self._store, self._raft, self._clock, self._link_prober.reached_from)
+        return LinkMonitor(
+            self._store, self._raft, self._clock, self._link_prober.reached_from, self._dispatcher.is_silent
+        )
+
+    @cached_property
+    def _full_log_monitor(self) -> FullLogMonitor:
+        return FullLogMonitor(self._store, self._raft, self._clock, self._stats.reports)
 
     def _release_log_reserve(self, _tx: Transaction, _caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
         if may_free_space(changes):
@@ -414,6 +421,7 @@ class Manager:
                 ),
                 AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
                 AuxiliaryLoop.MANAGER_LINKS: lambda: self._link_monitor,
+                AuxiliaryLoop.FULL_LOG: lambda: self._full_log_monitor,
                 AuxiliaryLoop.MESH: lambda: MeshAdmitter(store),
                 AuxiliaryLoop.MESH_CONVERSION: lambda: MeshConverter(
                     store, self._raft, clock, partial(self._pinger.find_failures, on_mesh=True)

@@ -23,6 +23,7 @@ class AuxiliaryLoop(enum.Enum):
     DEPLOYS = "stack deploys do not continue"
     ENFORCER = "tasks stay on nodes that no longer meet their constraints"
     EVENT_HISTORY = "the event history has gaps"
+    FULL_LOG = "a leader with a full disk may stay the leader, and refuse changes"
     HOOKS = "updates with a before-update command wait"
     MANAGER_LINKS = "a manager that loses its link to the leader stays without a leader"
     MESH = "new nodes are not admitted to the mesh, and get no tasks"

@@ -11,6 +11,9 @@ from swarmpy.manager.membership.group import RaftGroup
 
 _log: Final = structlog.get_logger()
 
+TRANSFER_PAUSE_S: Final = 30.0
+"""The minimum time between a manager's transfers, in case the successor fails or hands leadership back."""
+
 
 async def hand_over(raft: RaftGroup, reason: str, to: int = 0) -> None:
     """Try once to transfer leadership, by default to the most up-to-date voter."""

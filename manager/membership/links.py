@@ -10,12 +10,15 @@ no leader: it serves no call, and its node has no session and is marked down. Wi
 
 Each transfer reaches strictly more managers, so the transfers terminate. The leader probes too, instead of relying on
 Raft's heartbeats: a manager with a stalled disk responds to every probe, and would be silent under any leader.
+
+A link counts only if both ends can connect. Behind a one-way firewall, a manager responds to the leader's Raft messages
+but cannot call it, and the only sign is that its node has no session.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import Any, Final, TypeAlias
 
 import grpc.aio
@@ -25,7 +28,7 @@ from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.api.v1 import membership_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.manager.membership.group import RaftGroup, active_members, responsive_members
-from swarmpy.manager.membership.hand_over import hand_over
+from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, hand_over
 from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
@@ -41,17 +44,15 @@ POLL_INTERVAL_S: Final = 0.25
 PROBE_TIMEOUT_S: Final = 1.0
 CONFIRMATIONS: Final = 2
 """Consecutive polls with the same result. A manager that is starting becomes reachable for one peer after another."""
-TRANSFER_PAUSE_S: Final = 30.0
-"""The minimum time between a manager's transfers, in case the successor fails or hands leadership back."""
 
 Probe: TypeAlias = Callable[[str], Coroutine[Any, Any, frozenset[int]]]
 """Returns the members that the manager at an address reaches, including itself; none if it does not respond."""
 
 
-def managers_to_probe(nodes: Iterable[Node], status: RaftStatus) -> dict[int, str]:
-    """Return the addresses of the leader and its possible successors, by member id; none unless a voter is silent."""
+def managers_to_probe(nodes: Collection[Node], status: RaftStatus, is_silent: Callable[[str], bool]) -> dict[int, str]:
+    """Return the addresses of the leader and its possible successors, by member id; none unless a manager is silent."""
     voters = frozenset(status.conf.voters)
-    if voters <= active_members(status):
+    if voters <= active_members(status) and not any(is_silent(node.id) for node in nodes):
         return {}
     responsive = voters & responsive_members(status)
     addresses = {}
@@ -66,19 +67,31 @@ def managers_to_probe(nodes: Iterable[Node], status: RaftStatus) -> dict[int, st
 def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]]) -> int:
     """Return the member that reaches all the voters that the leader does, and the most others; 0 if there is none."""
     members = frozenset(status.conf.voters)
-    voters = {member_id: members.intersection(peers) for member_id, peers in reached.items()}
-    if not (own := voters.get(status.member_id)):
+    reports = {member_id: members.intersection(peers) for member_id, peers in reached.items() if peers}
+    if status.member_id not in reports:
         return NO_MEMBER
-    own |= active_members(status) & members
+    reports[status.member_id] |= active_members(status) & members
+    voters = {
+        member_id: {peer for peer in peers if member_id in reports.get(peer, members)}
+        for member_id, peers in reports.items()
+    }
+    own = voters[status.member_id]
     better = (member_id for member_id in sorted(voters) if voters[member_id] > own)
     return max(better, key=lambda member_id: len(voters[member_id]), default=NO_MEMBER)
 
 
 class LinkMonitor:
-    """The leader's loop. One object serves all of a manager's terms, so that the pause outlasts a transfer."""
+    """The leader's loop. One object serves all of a manager's terms, so that the pause outlasts a transfer.
 
-    def __init__(self, store: Store, raft: RaftGroup, clock: Clock, probe: Probe) -> None:
+    Args:
+        is_silent: returns whether the node with this id has no session or an overdue heartbeat.
+    """
+
+    def __init__(
+        self, store: Store, raft: RaftGroup, clock: Clock, probe: Probe, is_silent: Callable[[str], bool]
+    ) -> None:
         self._store, self._raft, self._clock, self._probe = store, raft, clock, probe
+        self._is_silent = is_silent
         self._paused_until_s = clock.monotonic()
 
     async def run(self) -> None:
@@ -95,7 +108,8 @@ class LinkMonitor:
                 await hand_over(self._raft, f"member {successor} reaches managers that this one cannot", successor)
 
     async def _find_successor(self) -> int:
-        addresses = managers_to_probe(self._store.view().find(NODES, "group", MANAGERS), self._raft.status())
+        managers = self._store.view().find(NODES, "group", MANAGERS)
+        addresses = managers_to_probe(managers, self._raft.status(), self._is_silent)
         async with asyncio.TaskGroup() as group:
             probes = {member_id: group.create_task(self._probe(addr)) for member_id, addr in addresses.items()}
         return better_leader(self._raft.status(), {member_id: probe.result() for member_id, probe in probes.items()})

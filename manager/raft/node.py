@@ -167,7 +167,8 @@ class RaftNode:
             self._core.tick()
         elif self.is_leader:
             self._core.resign()
-        self._resolve(*self._waiters.tick(leads=self.is_leader, has_leader=self.leader_id != NO_MEMBER))
+        has_leader, is_log_full = self.leader_id != NO_MEMBER, self._disk_space.full is not None
+        self._resolve(*self._waiters.tick(leads=self.is_leader, has_leader=has_leader, is_log_full=is_log_full))
         if self._wrote_since_tick:
             self._wrote_since_tick = False
         else:

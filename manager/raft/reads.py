@@ -50,7 +50,7 @@ class PendingLinearizableReads:
     def __init__(self, member_id: int, *, first: int, timeout_ticks: int, retry_ticks: int) -> None:
         self._member_id, self._number = member_id, first
         self._timeout_ticks, self._retry_ticks = timeout_ticks, retry_ticks
-        self._ticks = self._request_tick = self._leaderless_ticks = 0
+        self._ticks = self._request_tick = self._stalled_ticks = 0
         self._next: list[_PendingRead] = []
         self._asked: list[_PendingRead] = []
         self._context = b""
@@ -94,16 +94,19 @@ class PendingLinearizableReads:
         self._awaiting_apply = [known for known in self._awaiting_apply if known[0] > index]
         return [(read.waiter, None) for reads in due for read in reads]
 
-    def tick(self, *, has_leader: bool) -> Iterator[WaiterResult]:
+    def tick(self, *, has_leader: bool, is_log_full: bool = False) -> Iterator[WaiterResult]:
         """Advance one tick: retry an unanswered request, and fail the reads that have timed out.
 
-        A read that has its index waits for the entries without a timeout, as long as there is a leader to send them.
+        A read that has its index waits for the entries without a timeout, as long as there is a leader to send them
+        and space to store them.
         """
         self._ticks += 1
-        self._leaderless_ticks = 0 if has_leader else self._leaderless_ticks + 1
-        if self._leaderless_ticks > self._timeout_ticks:
+        is_blocked = is_log_full and bool(self._awaiting_apply)
+        self._stalled_ticks = 0 if has_leader and not is_blocked else self._stalled_ticks + 1
+        if self._stalled_ticks > self._timeout_ticks:
             known, self._awaiting_apply = self._awaiting_apply, []
-            yield from ((read.waiter, _timeout_error()) for _, reads in known for read in reads)
+            error = _log_full_error if has_leader else _timeout_error
+            yield from ((read.waiter, error()) for _, reads in known for read in reads)
         if self._asked and self._ticks - self._request_tick >= self._retry_ticks:
             self.requeue()
         oldest = self._ticks - self._timeout_ticks
@@ -115,4 +118,11 @@ def _timeout_error() -> SwarmError:
     return SwarmError(
         Code.UNAVAILABLE,
         "no leader responded in time: a majority of the managers must be up and able to reach each other; try again",
+    )
+
+
+def _log_full_error() -> SwarmError:
+    return SwarmError(
+        Code.UNAVAILABLE,
+        "this manager has no space for the swarm's changes: run the command on another manager, or free disk space",
     )

@@ -85,12 +85,12 @@ class PendingRaftOperations:
             member_id, first=first_read, timeout_ticks=timeout_ticks, retry_ticks=READ_RETRY_TICKS
         )
 
-    def tick(self, *, leads: bool, has_leader: bool) -> list[WaiterResult]:
+    def tick(self, *, leads: bool, has_leader: bool, is_log_full: bool = False) -> list[WaiterResult]:
         """Advance one tick and fail the requests that have timed out."""
         return [
             *self.proposals.tick(leads=leads),
             *self.changes.tick(leads=leads),
-            *self.reads.tick(has_leader=has_leader),
+            *self.reads.tick(has_leader=has_leader, is_log_full=is_log_full),
             *self.transfers.tick(),
         ]
 

@@ -14,11 +14,13 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from scripts.cluster import LoopbackBlock, Node, until
+from scripts.cluster import Cluster, LoopbackBlock, Node, until
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
+from swarmpy.model.config import ConfigSpec
 from swarmpy.model.spec import Resources
 from swarmpy.model.states import TaskState
+from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.swarm import Swarm, process_spec
 
 pytestmark = [
@@ -159,6 +161,25 @@ async def test_manager_with_full_disk_rejects_writes_and_serves_reads(on_small_d
     await until(created, what="writes are taken again")
     await swarm.running("more", 1)
     assert before.items() < {task.id: task.pid for task in await swarm.running("web", replicas)}.items()
+
+
+async def test_leader_with_full_disk_gives_way_in_a_quiet_swarm() -> None:
+    with small_disk(SEGMENT_MB * 3 // 2) as disk, small_disk(32 * SEGMENT_MB) as spacious:
+        state_dirs = {"node1": disk / "state", "node2": spacious / "2", "node3": spacious / "3"}
+        async with Cluster(managers=3, spec=SLOW_HEARTBEAT_SPEC, state_dirs=state_dirs) as cluster:
+            full, other = cluster.nodes[:2]
+
+            async def stores_config() -> bool:
+                try:
+                    await other.client.configs.create(ConfigSpec(name=os.urandom(8).hex(), data=os.urandom(400_000)))
+                except SwarmError:
+                    return False
+                return True
+
+            for _ in range(3 * SEGMENT_MB):
+                await until(stores_config, what="the swarm accepts a change", deadline_s=90)
+            assert "run the command on another manager" in (await full.cli("service", "ls", check=False)).err
+            resize(disk, 8 * SEGMENT_MB)
 
 
 async def test_node_with_full_disk_rejects_new_tasks_and_keeps_running_ones(on_small_disk: tuple[Swarm, Path]) -> None:

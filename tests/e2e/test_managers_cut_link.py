@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import subprocess
+
 import pytest
 
 from scripts.cluster import Cluster, until
@@ -13,12 +16,23 @@ from tests.support.managers import other_managers
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 
 
-async def test_a_manager_that_is_cut_off_from_the_leader_serves_commands_and_runs_tasks() -> None:
+def block_connections(source, destination):
+    """Drop the packets to one node's manager port, but not the responses on that node's own connections."""
+    rule = f"ip daddr {destination.address} tcp dport 2377 drop"
+    rules = f"table ip cut {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}"
+    subprocess.run([*source.location.nsenter, "nft", rules], check=True)
+
+
+@pytest.mark.parametrize("is_one_way", [False, pytest.param(True, marks=pytest.mark.needs("nftables"))])
+async def test_a_manager_that_is_cut_off_from_the_leader_serves_commands_and_runs_tasks(is_one_way) -> None:
     network = Namespaces()
     async with Cluster(managers=3, spec=SLOW_HEARTBEAT_SPEC, network=network) as cluster:
         leader = await cluster.leader()
         follower, bridge = other_managers(cluster, leader)
-        network.cut(cluster.nodes.index(leader) + 1, cluster.nodes.index(follower) + 1)
+        if is_one_way:
+            await asyncio.to_thread(block_connections, follower, leader)
+        else:
+            network.cut(cluster.nodes.index(leader) + 1, cluster.nodes.index(follower) + 1)
 
         async def output(*args: str) -> str:
             return (await follower.cli(*args, check=False)).out

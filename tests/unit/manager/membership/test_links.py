@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.dispatcher.heartbeats import MAX_MISSED_HEARTBEATS
-from swarmpy.manager.membership.links import PROBE_TIMEOUT_S, TRANSFER_PAUSE_S, LinkMonitor
+from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S
+from swarmpy.manager.membership.links import PROBE_TIMEOUT_S, LinkMonitor
 from swarmpy.manager.raft.settings import RaftThreadConfig
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model import features
@@ -27,11 +28,15 @@ READ_S = 2.0
 
 
 class Managers:
-    """Member 1 leads at first. A `stalled` member responds to probes, although its Raft thread has stopped."""
+    """Member 1 leads at first. A `stalled` member responds to probes, although its Raft thread has stopped.
+
+    In a `firewalled` pair, the first cannot connect to the second, but responds on that one's connections.
+    """
 
     def __init__(self, count, store):
         self.net, self.clock, self.store = RaftNetwork(count), FakeClock(), store
         self.stalled, self.transfers, self.probes = set(), [], 0
+        self.firewalled, self.without_worker = set(), set()
         self.lead(1)
 
     def lead(self, member_id):
@@ -52,9 +57,12 @@ class Managers:
     async def probe(self, address):
         self.probes += 1
         alive = {member.member_id for member in self.net.running} | self.stalled
-        reached = frozenset(other for other in alive if (int(address), other) not in self.net.cut)
+        reached = frozenset(other for other in alive if (int(address), other) not in self.net.cut | self.firewalled)
         await self.clock.sleep(PROBE_TIMEOUT_S)
         return reached
+
+    def is_silent(self, node_id):
+        return int(node_id) in self.without_worker or (int(node_id), self.status().member_id) in self.firewalled
 
     async def wait(self, seconds):
         for _ in range(round(seconds / TICK_S)):
@@ -78,7 +86,7 @@ async def managers(count):
                 Node(id=str(number), spec=NodeSpec(name=f"m{number}", role=NodeRole.MANAGER), manager=status),
             )
         running = Managers(count, store)
-        monitor = group.create_task(LinkMonitor(store, running, running.clock, running.probe).run())
+        monitor = group.create_task(LinkMonitor(store, running, running.clock, running.probe, running.is_silent).run())
         yield running
         monitor.cancel()
         running.net.close()
@@ -115,6 +123,22 @@ async def test_a_manager_with_a_stalled_disk_causes_no_transfer():
     async with managers(3) as group:
         group.net[3].stop()
         group.stalled.add(3)
+        await group.wait(8)
+        assert group.probes
+        assert not group.transfers
+
+
+@pytest.mark.parametrize(("firewalled", "transfers"), [({(3, 1)}, [2]), ({(3, 2)}, []), ({(3, 1), (3, 2)}, [])])
+async def test_a_link_counts_only_if_both_managers_can_connect(firewalled, transfers):
+    async with managers(3) as group:
+        group.firewalled = firewalled
+        await group.wait(TRANSFER_PAUSE_S + 8)
+        assert group.transfers == transfers
+
+
+async def test_a_manager_whose_worker_is_down_causes_no_transfer():
+    async with managers(3) as group:
+        group.without_worker.add(3)
         await group.wait(8)
         assert group.probes
         assert not group.transfers

@@ -1,0 +1,57 @@
+"""Moves leadership away from a manager whose log is full.
+
+A control loop's rejected write does that too (`loop_failure.py`). In a quiet swarm only users write, and all their
+changes would be refused although the other managers have space.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from swarmpy.clock import Clock
+from swarmpy.manager.alerts.shortages import DISK_CRITICAL
+from swarmpy.manager.membership.group import RaftGroup, responsive_members
+from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, hand_over
+from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import MANAGERS, NODES
+from swarmpy.model.node import Node
+from swarmpy.model.stats_report import StatsReport
+
+POLL_INTERVAL_S: Final = 1.0
+
+
+def successor_with_space(nodes: Iterable[Node], status: RaftStatus, reports: Mapping[str, StatsReport]) -> int:
+    """Return a follower with disk space, if such followers are a quorum; otherwise 0.
+
+    A full follower accepts no entries. A successor that needs one would commit nothing, and so not even serve reads.
+    """
+    voters = frozenset(status.conf.voters)
+    followers = (voters & responsive_members(status)) - {status.member_id}
+    with_space = {key for key, report in reports.items() if report.disk and report.disk.fullness <= DISK_CRITICAL}
+    members = followers.intersection(node.manager.raft_id for node in nodes if node.manager and node.id in with_space)
+    return min(members) if len(members) > len(voters) // 2 else NO_MEMBER
+
+
+class FullLogMonitor:
+    """The leader's loop. One object serves all of a manager's terms, so that the pause outlasts a transfer.
+
+    Args:
+        reports: returns the nodes' current stats reports, by node id.
+    """
+
+    def __init__(
+        self, store: Store, raft: RaftGroup, clock: Clock, reports: Callable[[], Mapping[str, StatsReport]]
+    ) -> None:
+        self._store, self._raft, self._clock, self._reports = store, raft, clock, reports
+        self._paused_until_s = clock.monotonic()
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        while True:
+            await self._clock.sleep(max(POLL_INTERVAL_S, self._paused_until_s - self._clock.monotonic()))
+            status, managers = self._raft.status(), self._store.view().find(NODES, "group", MANAGERS)
+            if status.log_full and (successor := successor_with_space(managers, status, self._reports())):
+                self._paused_until_s = self._clock.monotonic() + TRANSFER_PAUSE_S
+                await hand_over(self._raft, status.log_full, successor)
