@@ -12,7 +12,8 @@ from typing import Final
 from swarmpy.clock import Clock
 from swarmpy.manager.alerts.shortages import DISK_CRITICAL
 from swarmpy.manager.membership.group import RaftGroup, responsive_members
-from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, hand_over
+from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, can_take_over, hand_over
+from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
 from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
@@ -26,12 +27,20 @@ def successor_with_space(nodes: Iterable[Node], status: RaftStatus, reports: Map
     """Return a follower with disk space, if such followers are a quorum; otherwise 0.
 
     A full follower accepts no entries. A successor that needs one would commit nothing, and so not even serve reads.
+    A log that is full although its disk has space has reached its size limit, as those of the followers may have.
     """
     voters = frozenset(status.conf.voters)
-    followers = (voters & responsive_members(status)) - {status.member_id}
-    with_space = {key for key, report in reports.items() if report.disk and report.disk.fullness <= DISK_CRITICAL}
-    members = followers.intersection(node.manager.raft_id for node in nodes if node.manager and node.id in with_space)
-    return min(members) if len(members) > len(voters) // 2 else NO_MEMBER
+    managers = {node.manager.raft_id: node for node in nodes if node.manager and _has_space(reports.get(node.id))}
+    members = (voters & responsive_members(status)).intersection(managers)
+    if status.member_id in members or len(members) <= len(voters) // 2:
+        return NO_MEMBER
+    return min((member_id for member_id in members if can_take_over(managers[member_id])), default=NO_MEMBER)
+
+
+def _has_space(report: StatsReport | None) -> bool:
+    if report is None or (disk := report.disk) is None:
+        return False
+    return disk.fullness <= DISK_CRITICAL and disk.total_bytes - disk.used_bytes > DEFAULT_SEGMENT_BYTES
 
 
 class FullLogMonitor:

@@ -12,7 +12,8 @@ Each transfer reaches strictly more managers, so the transfers terminate. The le
 Raft's heartbeats: a manager with a stalled disk responds to every probe, and would be silent under any leader.
 
 A link counts only if both ends can connect. Behind a one-way firewall, a manager responds to the leader's Raft messages
-but cannot call it, and the only sign is that its node has no session.
+but cannot call it, and the only sign is that its node has no session. A manager that the leader cannot ask is presumed
+able to connect, so with several one-way links only `TRANSFER_PAUSE_S` limits the transfers.
 """
 
 from __future__ import annotations
@@ -28,13 +29,12 @@ from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.api.v1 import membership_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.manager.membership.group import RaftGroup, active_members, responsive_members
-from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, hand_over
+from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, can_take_over, hand_over
 from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.model import features
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeRole
 
 # ruff: noqa: N802  # the method has the name that the proto gives it
 
@@ -50,22 +50,23 @@ Probe: TypeAlias = Callable[[str], Coroutine[Any, Any, frozenset[int]]]
 
 
 def managers_to_probe(nodes: Collection[Node], status: RaftStatus, is_silent: Callable[[str], bool]) -> dict[int, str]:
-    """Return the addresses of the leader and its possible successors, by member id; none unless a manager is silent."""
+    """Return the addresses of the responding voters, by member id, if a manager is silent and one could take over."""
     voters = frozenset(status.conf.voters)
     if voters <= active_members(status) and not any(is_silent(node.id) for node in nodes):
         return {}
     responsive = voters & responsive_members(status)
-    addresses = {}
-    for node in nodes:
-        if (manager := node.manager) is not None and manager.raft_id in responsive:
-            stays = node.spec.role is NodeRole.MANAGER and not node.is_cordoned
-            if manager.raft_id == status.member_id or (stays and manager.feature_level >= features.MANAGER_PROBES):
-                addresses[manager.raft_id] = manager.addr
-    return addresses if len(addresses) > 1 else {}
+    probed = [
+        (node, manager)
+        for node in nodes
+        if (manager := node.manager) is not None and manager.raft_id in responsive
+        if manager.raft_id == status.member_id or manager.feature_level >= features.MANAGER_PROBES
+    ]
+    has_successor = any(can_take_over(node) and manager.raft_id != status.member_id for node, manager in probed)
+    return {manager.raft_id: manager.addr for _, manager in probed} if has_successor else {}
 
 
-def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]]) -> int:
-    """Return the member that reaches all the voters that the leader does, and the most others; 0 if there is none."""
+def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]], candidates: Collection[int]) -> int:
+    """Return the candidate that reaches all voters that the leader does, and the most others; 0 if there is none."""
     members = frozenset(status.conf.voters)
     reports = {member_id: members.intersection(peers) for member_id, peers in reached.items() if peers}
     if status.member_id not in reports:
@@ -76,7 +77,7 @@ def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]]) ->
         for member_id, peers in reports.items()
     }
     own = voters[status.member_id]
-    better = (member_id for member_id in sorted(voters) if voters[member_id] > own)
+    better = (member_id for member_id in sorted(voters) if member_id in candidates and voters[member_id] > own)
     return max(better, key=lambda member_id: len(voters[member_id]), default=NO_MEMBER)
 
 
@@ -109,10 +110,12 @@ class LinkMonitor:
 
     async def _find_successor(self) -> int:
         managers = self._store.view().find(NODES, "group", MANAGERS)
+        candidates = {node.manager.raft_id for node in managers if node.manager and can_take_over(node)}
         addresses = managers_to_probe(managers, self._raft.status(), self._is_silent)
         async with asyncio.TaskGroup() as group:
             probes = {member_id: group.create_task(self._probe(addr)) for member_id, addr in addresses.items()}
-        return better_leader(self._raft.status(), {member_id: probe.result() for member_id, probe in probes.items()})
+        reached = {member_id: probe.result() for member_id, probe in probes.items()}
+        return better_leader(self._raft.status(), reached, candidates)
 
 
 class LinkProber(membership_pb2_grpc.ManagerLinksServicer):

@@ -92,6 +92,8 @@ class PendingLinearizableReads:
             return ()
         due = [reads for at, reads in self._awaiting_apply if at <= index]
         self._awaiting_apply = [known for known in self._awaiting_apply if known[0] > index]
+        if due:
+            self._stalled_ticks = 0
         return [(read.waiter, None) for reads in due for read in reads]
 
     def tick(self, *, has_leader: bool, is_log_full: bool = False) -> Iterator[WaiterResult]:
@@ -124,5 +126,5 @@ def _timeout_error() -> SwarmError:
 def _log_full_error() -> SwarmError:
     return SwarmError(
         Code.UNAVAILABLE,
-        "this manager has no space for the swarm's changes: run the command on another manager, or free disk space",
+        "this manager cannot store changes (`swarmpy swarm status` says why): run the command on another manager",
     )

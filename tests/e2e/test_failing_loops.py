@@ -19,7 +19,7 @@ from swarmpy.clock import SystemClock
 from swarmpy.manager import gc_tuning
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
 from swarmpy.manager.api import token_uses
-from swarmpy.manager.leadership import control_loops
+from swarmpy.manager.leadership import control_loops, full_log
 from swarmpy.manager.manager import serve
 from swarmpy.manager.settings import ManagerSettings
 from swarmpy.manager.stats import cluster_stats
@@ -87,6 +87,7 @@ def unrendered_logs():
 async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, monkeypatch):
     monkeypatch.setattr(gc_tuning, "freeze_objects", lambda: None)
     monkeypatch.setattr(cluster_stats, "MIN_PERIOD_S", 0.1)
+    monkeypatch.setattr(full_log, "POLL_INTERVAL_S", 0.1)
     monkeypatch.setattr(token_uses, "FLUSH_INTERVAL_S", 0.1)
     monkeypatch.setattr(control_loops, "FIRST_RESTART_DELAY_S", 0.05)
     monkeypatch.setattr(control_loops, "MAX_RESTART_DELAY_S", 0.1)

@@ -61,6 +61,10 @@ class Managers:
         await self.clock.sleep(PROBE_TIMEOUT_S)
         return reached
 
+    async def demote(self, member_id):
+        node = self.store.view().get(NODES, str(member_id))
+        await put(self.store, NODES, replace(node, spec=replace(node.spec, role=NodeRole.WORKER)))
+
     def is_silent(self, node_id):
         return int(node_id) in self.without_worker or (int(node_id), self.status().member_id) in self.firewalled
 
@@ -134,6 +138,14 @@ async def test_a_link_counts_only_if_both_managers_can_connect(firewalled, trans
         group.firewalled = firewalled
         await group.wait(TRANSFER_PAUSE_S + 8)
         assert group.transfers == transfers
+
+
+async def test_a_one_way_link_is_found_although_that_manager_cannot_take_over():
+    async with managers(3) as group:
+        await group.demote(3)
+        group.firewalled = {(3, 1)}
+        await group.wait(8)
+        assert group.transfers == [2]
 
 
 async def test_a_manager_whose_worker_is_down_causes_no_transfer():
