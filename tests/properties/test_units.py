@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,7 +14,11 @@ from tests.support.sampling import min_examples
 @given(st.integers(0, 2**42), st.sampled_from(("B", "KiB", "MiB", "GiB")))
 def test_memory_is_read_exactly(number: int, unit: str) -> None:
     factor = 1024 ** ("B", "KiB", "MiB", "GiB").index(unit)
-    assert units.parse_memory_bytes(f"{number}{unit}") == number * factor
+    if number * factor < 2**63:
+        assert units.parse_memory_bytes(f"{number}{unit}") == number * factor
+    else:
+        with pytest.raises(SwarmError, match="too large"):
+            units.parse_memory_bytes(f"{number}{unit}")
 
 
 @given(st.integers(0, 2**32), st.integers(0, 10**9 - 1))
