@@ -1,0 +1,1 @@
+"""A real HAProxy, driven by the edge controller."""
