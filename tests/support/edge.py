@@ -10,6 +10,7 @@ import ssl
 import tempfile
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
+from socket import IPPROTO_TCP, TCP_CORK
 from typing import Final, NamedTuple
 
 from aiohttp import web
@@ -106,6 +107,8 @@ class App:
                 await response.write(chunk)
             return response
         if request.path == "/truncated":
+            # Send the data and the FIN in one segment. If they arrive separately, HAProxy sometimes blames the client.
+            request.transport.get_extra_info("socket").setsockopt(IPPROTO_TCP, TCP_CORK, 1)
             response = web.StreamResponse()
             await response.prepare(request)
             await response.write(b"part")
