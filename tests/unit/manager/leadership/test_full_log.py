@@ -10,7 +10,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.leadership.full_log import FullLogMonitor
 from swarmpy.manager.raft.types import LogPosition
 from swarmpy.model.stats_report import DiskSample, StatsReport
-from tests.unit.manager.membership.test_links import managers
+from tests.support.manager_links import managers
 
 
 async def run_with_full_disks(group, *member_ids, reported_percent=100):
