@@ -244,7 +244,10 @@ def test_a_broken_update_pauses_for_the_same_reason_under_any_leader(
 
 
 @pytest.mark.parametrize("parallelism", [1, 2, 3])
-def test_tolerated_failures_do_not_stop_the_last_old_task_for_an_unproven_version(parallelism: int) -> None:
+@pytest.mark.parametrize("leader_changes", [0, 1, 3, 30])
+def test_tolerated_failures_do_not_stop_the_last_old_task_for_an_unproven_version(
+    parallelism: int, leader_changes: int
+) -> None:
     planning = cluster(script=lambda task: TaskBehavior.FAIL if task.spec_version == 2 else TaskBehavior.SERVE)
     update = UpdateConfig(parallelism=parallelism, order=UpdateOrder.STOP_FIRST, max_failure_ratio=0.6)
     slow = TaskSpec(restart=RestartPolicy(delay_s=300.0))
@@ -253,6 +256,8 @@ def test_tolerated_failures_do_not_stop_the_last_old_task_for_an_unproven_versio
     planning.update(service_spec(replicas=2, update=update, image="app:2", task=slow))
     end_at = planning.now + progress_deadline_s(planning.service()) + 60
     while planning.now < end_at:
+        if leader_changes:
+            planning, leader_changes = planning.fork(), leader_changes - 1
         if not (planning.plan() or planning.step()):
             planning.now += 5
         assert 2 in serving_slots(planning)
