@@ -129,8 +129,8 @@ class App:
         return web.json_response({"task": self.name, "path": request.raw_path, "headers": headers}, headers=reply)
 
 
-def backend(name: str, port: int, **fields: object) -> Backend:
-    return Backend(name, "web", 1, "node", LOCALHOST, (HostPort(TARGET, port),), **fields)
+def backend(name: str, port: int, service_id: str = "web", **fields: object) -> Backend:
+    return Backend(name, service_id, 1, "node", LOCALHOST, (HostPort(TARGET, port),), **fields)
 
 
 class Response(NamedTuple):
@@ -149,7 +149,7 @@ class SkippingClock(SystemClock):
 
 
 class EdgeRig:
-    """Plays swarmpyd and the leader for one controller. All routes belong to the service `web`."""
+    """Plays swarmpyd and the leader for one controller. By default, routes and tasks belong to the service `web`."""
 
     def __init__(self, directory: Path, data_addr: str = LOCALHOST) -> None:
         self._data_addr = data_addr
@@ -209,6 +209,7 @@ class EdgeRig:
         *routes: RouteSpec,
         certificates: Sequence[edge_pb2.EdgeCertificate] = (),
         htpasswd: str = "",
+        service_id: str = "web",
         **settings: object,
     ) -> None:
         """Replace all routes, and wait until they are served."""
@@ -219,7 +220,7 @@ class EdgeRig:
             complete=True,
             settings=to_proto(spec),
             acme_thumbprint="thumb-print_",
-            routes=[edge_pb2.EdgeRoute(service_id="web", spec=to_proto(r), htpasswd=htpasswd) for r in routes],
+            routes=[edge_pb2.EdgeRoute(service_id=service_id, spec=to_proto(r), htpasswd=htpasswd) for r in routes],
             certificates=certificates,
         )
         self.controller.put(update)

@@ -22,7 +22,7 @@ from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.maps import build_table
-from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands
+from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands, with_removed_routes
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
@@ -39,6 +39,8 @@ START_TIMEOUT_S: Final = 5.0
 SLOW_START_S: Final = 30.0
 """How long HAProxy may take to start, as on a busy machine that is booting, before that is reported as a problem."""
 SOCKET_RETRY_S: Final = 60.0
+ROUTE_REMOVAL_GRACE_S: Final = 0.25
+"""How long the requests that have found a removed route get to reach its tasks. Other changes wait meanwhile."""
 DELETE_AFTER_S: Final = 60.0
 """How long an unused server is kept. A request between two retries refers to it without being counted."""
 
@@ -305,12 +307,19 @@ class EdgeController:
             expecting_task = {key for key, service in endpoints.services.items() if service.expects_task}
             desired = desired_contents(table, endpoints.backends, current, expecting_task, self._unresponsive)
             await self._sync_certificates(state)  # first, because the maps make the health check pass
-            await self._api.execute(plan_commands(current, desired, self._source()))
+            await self._sync_contents(current, desired)
             if avoided := _newly_avoided(current, desired, endpoints):
                 await retry_stalled_requests(self._api, avoided)
             current, self._loaded = desired, state
         self._contents = current
         return current
+
+    async def _sync_contents(self, current: Contents, desired: Contents) -> None:
+        if (interim := with_removed_routes(current, desired)) is not None:
+            await self._api.execute(plan_commands(current, interim, self._source()))
+            await self._clock.sleep(ROUTE_REMOVAL_GRACE_S)
+            current = interim
+        await self._api.execute(plan_commands(current, desired, self._source()))
 
     async def _sync_certificates(self, state: EdgeState) -> None:
         """Add new certificates before removing old ones, so that a renewed host always has one."""

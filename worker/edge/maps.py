@@ -33,10 +33,9 @@ from swarmpy.worker.edge.state import EdgeState, Route, short_digest
 
 Maps = dict[str, dict[str, str]]
 
-MAP_NAMES: Final = (
-    *("trusted", "allow", "waiting", "latency", "sticky", "guards"),
-    *("options", "slots", "routes", "hosts", "settings"),
-)
+MAPS_BY_ROUTE_ID: Final = ("allow", "waiting", "latency", "sticky", "options", "slots")
+"""The maps with a route ID among the `/`-separated parts of each key."""
+MAP_NAMES: Final = ("trusted", *MAPS_BY_ROUTE_ID, "guards", "routes", "hosts", "settings")
 """Entries are added in this order and removed in reverse, so that a request never finds half a route."""
 PRESENT: Final = "1"
 _HOST: Final = re.compile(r"(\*\.)?[a-z0-9_.-]{1,253}")

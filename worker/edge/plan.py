@@ -12,7 +12,7 @@ from swarmpy.model.endpoints import Backend, TargetPort, backends_for
 from swarmpy.model.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.edge.config import MAX_ROUTES, ServerName, backend_names
-from swarmpy.worker.edge.maps import MAP_NAMES, PRESENT, Maps, RouteTable
+from swarmpy.worker.edge.maps import MAP_NAMES, MAPS_BY_ROUTE_ID, PRESENT, Maps, RouteTable
 from swarmpy.worker.edge.state import short_digest
 
 Command = tuple[str, ...]
@@ -155,8 +155,27 @@ def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:
     return slots | dict(zip((route_id for route_id in table.routes if route_id not in slots), free, strict=False))
 
 
+def with_removed_routes(current: Contents, desired: Contents) -> Contents | None:
+    """Return the step before `desired` if that removes routes: no new request finds them, but they still work.
+
+    A request that has just found a route needs its options, its slot and its servers a moment later. A route that moves
+    to another service gets a new ID, so it counts as removed. One whose slot is needed at once cannot be kept.
+    """
+    slots_in_use = set(desired.maps["slots"].values())
+    removed = {route_id for route_id, slot in current.maps["slots"].items() if slot not in slots_in_use}
+    if not removed:
+        return None
+    maps = dict(desired.maps)
+    for name in MAPS_BY_ROUTE_ID:
+        kept = {key: value for key, value in current.maps[name].items() if not removed.isdisjoint(key.split("/"))}
+        maps[name] = maps[name] | kept
+    servers = {server: on for server, on in current.servers.items() if server.route_id in removed}
+    weights = {server: weight for server, weight in current.weights.items() if server in servers}
+    return Contents(maps, desired.servers | servers, desired.weights | weights)
+
+
 def plan_commands(current: Contents, desired: Contents, source: Source) -> Iterator[Command]:
-    """Yield the commands that turn `current` into `desired`, in an order that fails no request in between."""
+    """Yield the commands that turn `current` into `desired`, in an order that keeps the remaining routes working."""
     slots_in_use = set(desired.maps["slots"].values())
     for route_id, slot in current.maps["slots"].items():
         if route_id not in desired.maps["slots"] and slot in slots_in_use:  # or it would reach the new owner's tasks

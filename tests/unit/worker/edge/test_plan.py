@@ -11,7 +11,7 @@ from swarmpy.model.endpoints import Backend, HostPort
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.worker.edge.config import MAX_ROUTES, Listener
 from swarmpy.worker.edge.maps import build_table, hex_prefixes
-from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands
+from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands, with_removed_routes
 from swarmpy.worker.edge.process import choose_listeners
 from swarmpy.worker.edge.runtime_api import MAX_REQUEST_BYTES, ServerStats, format_command, join_commands
 from swarmpy.worker.edge.state import EdgeState, Route
@@ -98,6 +98,22 @@ def test_a_removed_route_loses_its_slot_before_its_password():
         command[2] for command in plan_commands(old, contents(table_of(), current=old), SOURCE) if command[0] == "del"
     ]
     assert maps.index("routes.map") < maps.index("slots.map") < maps.index("options.map")
+
+
+def test_the_first_step_of_a_removal_only_hides_the_route():
+    table = table_of(RouteSpec(host="shop.test", port=80, allow=("10.0.0.0/8",), sticky=True))
+    old = contents(table, "a")
+    interim = with_removed_routes(old, contents(table_of(), current=old))
+    assert [command[2] for command in plan_commands(old, interim, SOURCE)] == ["hosts.map", "routes.map"]
+    assert with_removed_routes(old, contents(table, "b", current=old)) is None
+
+
+def test_a_removed_route_is_not_kept_in_a_slot_that_another_route_takes():
+    specs = [RouteSpec(host=f"r{number}.test", port=80) for number in range(MAX_ROUTES)]
+    full = contents(table_of(*specs), "a")
+    interim = with_removed_routes(full, contents(table_of(SHOP, *specs[2:]), "a", current=full))
+    slots = [server.slot for server, on in interim.servers.items() if on and not server.grpc]
+    assert sorted(slots) == sorted(map(int, interim.maps["slots"].values())) == list(range(MAX_ROUTES))
 
 
 def test_missing_ipv6_is_no_problem_but_a_privileged_port_is():
