@@ -43,12 +43,16 @@ class _Reading(NamedTuple):
 
 def _reading(server: Server, stats: ServerStats, counts: ResponseCounts, last: _Reading) -> _Reading:
     fast, grpc_errors, unknown = (table.get(server.path, 0) for table in counts)
+    if stats.requests < last.started:  # HAProxy was restarted
+        last = _Reading()
     # HAProxy may count one lost response as a failure and as a retry, so cap them at the requests without a complete
     # response. Those include the ones in flight, so the cap can fall, while the failures must not.
     incomplete = stats.requests - sum(stats.responses[1:]) + stats.broken_off
-    failed = max(min(stats.failures + stats.retries, incomplete), last.failed if stats.requests >= last.started else 0)
+    failed = max(min(stats.failures + stats.retries, incomplete), last.failed)
     errors = stats.responses[-1] + failed + grpc_errors
-    return _Reading(stats.requests, sum(stats.responses) + failed, errors, fast, unknown, failed)
+    # A response that broke off is also a failure, and a 1xx other than an upgrade is followed by a final response.
+    ended = min(sum(stats.responses) + max(0, failed - stats.broken_off), stats.requests)
+    return _Reading(stats.requests, max(ended, last.ended), errors, fast, unknown, failed)
 
 
 class _ServerCounter:

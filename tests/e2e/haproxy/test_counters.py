@@ -43,13 +43,17 @@ async def test_broken_off_responses_and_timeouts_are_counted_once(rig, app):
     await rig.set_routes(plain(timeout_s=0.2))
     await rig.set_backends(backend("failing", app.port, analyzed_version=2))
 
+    rows = []
+
     async def take_errors():
-        return sum(row.errors for row in await rig.controller.take_version_counts())
+        rows.extend(new := await rig.controller.take_version_counts())
+        return sum(row.errors for row in new)
 
     await take_errors()
     for path in ("/truncated", "/hold"):
         await rig.get(HOST, path)
         assert await until(take_errors, what="HAProxy has counted the failure, which its client may see first") == 1
+    assert sum(row.requests for row in rows) == 2
 
 
 async def test_late_and_hanging_responses_are_slow(rig, app):

@@ -1,6 +1,9 @@
 """Requests by version, from readings of HAProxy's counters."""
 
+import pytest
+
 from swarmpy.model.endpoints import Backend
+from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.edge.plan import Server
 from swarmpy.worker.edge.runtime_api import ServerStats
 from swarmpy.worker.edge.versions import ResponseCounts, VersionCounter
@@ -30,3 +33,21 @@ def test_requests_from_before_a_limit_was_set_are_not_slow():
 
 def test_counting_starts_again_after_a_restart_of_haproxy():
     assert timed_and_slow((0.5, 90, 90, 90), (0.5, 5, 5, 5), (0.5, 15, 15, 13)) == [(0, 0), (10, 2)]
+
+
+@pytest.mark.parametrize(
+    ("stats", "errors"),
+    [
+        pytest.param(ServerStats(requests=10, responses=(10, 10, 0, 0, 0)), 0, id="early hints"),
+        pytest.param(ServerStats(requests=10, responses=(10, 0, 0, 0, 0)), 0, id="upgrades"),
+        pytest.param(
+            ServerStats(requests=12, responses=(0, 10, 0, 0, 0), failures=4, broken_off=4), 4, id="broken off"
+        ),
+    ],
+)
+def test_a_request_with_a_timely_response_counts_once_and_is_not_slow(stats, errors):
+    counter = VersionCounter()
+    backends = {SERVER: Backend("task", "web", 1, "node", "10.0.0.1", analyzed_version=2, max_latency_s=5)}
+    counter.take(backends, {SERVER: ServerStats()}, ResponseCounts({}, {}, {}), 0)
+    rows = counter.take(backends, {SERVER: stats}, ResponseCounts({SERVER.path: 10}, {}, {}), 1)
+    assert rows == (VersionCounts("web", 2, requests=10, errors=errors, timed=10),)
