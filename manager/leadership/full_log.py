@@ -18,7 +18,7 @@ from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.model.node import Node
-from swarmpy.model.stats_report import StatsReport
+from swarmpy.model.stats_report import DiskSample, StatsReport
 
 POLL_INTERVAL_S: Final = 1.0
 
@@ -28,18 +28,24 @@ def successor_with_space(nodes: Iterable[Node], status: RaftStatus, reports: Map
 
     A full follower accepts no entries. A successor that needs one would commit nothing, and so not even serve reads.
     A log that is full although its disk has space has reached its size limit, as those of the followers may have.
+    So the leader's own disk must be known to be full.
     """
+    managers = {node.manager.raft_id: node for node in nodes if node.manager}
+    has_space = {
+        member_id: _has_space(report.disk)
+        for member_id, node in managers.items()
+        if (report := reports.get(node.id)) is not None and report.disk is not None
+    }
+    if status.member_id not in has_space or has_space[status.member_id]:
+        return NO_MEMBER
     voters = frozenset(status.conf.voters)
-    managers = {node.manager.raft_id: node for node in nodes if node.manager and _has_space(reports.get(node.id))}
-    members = (voters & responsive_members(status)).intersection(managers)
-    if status.member_id in members or len(members) <= len(voters) // 2:
+    members = [member_id for member_id in voters & responsive_members(status) if has_space.get(member_id)]
+    if len(members) <= len(voters) // 2:
         return NO_MEMBER
     return min((member_id for member_id in members if can_take_over(managers[member_id])), default=NO_MEMBER)
 
 
-def _has_space(report: StatsReport | None) -> bool:
-    if report is None or (disk := report.disk) is None:
-        return False
+def _has_space(disk: DiskSample) -> bool:
     return disk.fullness <= DISK_CRITICAL and disk.total_bytes - disk.used_bytes > DEFAULT_SEGMENT_BYTES
 
 

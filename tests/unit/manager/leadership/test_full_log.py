@@ -13,13 +13,13 @@ from swarmpy.model.stats_report import DiskSample, StatsReport
 from tests.support.manager_links import managers
 
 
-async def run_with_full_disks(group, *member_ids, reported_percent=100):
+async def run_with_full_disks(group, *member_ids, reported_percent=100, reporting=(1, 2, 3)):
     for member_id in member_ids:
         disk = group.net[member_id].disk
         disk.capacity_bytes = disk.used_bytes
     while not isinstance(group.net[1].propose(bytes(1000))[0], SwarmError):
         pass
-    used = {number: reported_percent if number in member_ids else 50 for number in (1, 2, 3)}
+    used = {number: reported_percent if number in member_ids else 50 for number in reporting}
     reports = {str(number): StatsReport(disk=DiskSample("/", size << 30, 100 << 30)) for number, size in used.items()}
     async with asyncio.TaskGroup() as tasks:
         monitor = tasks.create_task(FullLogMonitor(group.store, group, group.clock, lambda: reports).run())
@@ -56,6 +56,13 @@ async def test_reads_are_still_served_if_most_disks_are_full(full):
 async def test_a_log_that_is_full_on_a_disk_with_space_causes_no_transfer():
     async with managers(3) as group:
         await run_with_full_disks(group, 1, reported_percent=50)
+        assert not group.transfers
+
+
+@pytest.mark.parametrize("reporting", [(2, 3), (1, 2)])
+async def test_a_missing_disk_report_causes_no_transfer(reporting):
+    async with managers(3) as group:
+        await run_with_full_disks(group, 1, reporting=reporting)
         assert not group.transfers
 
 
