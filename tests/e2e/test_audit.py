@@ -13,7 +13,7 @@ from swarmpy.security.user_tokens import TOKEN_SCHEME
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import in_stack
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("audit")]
+pytestmark = [pytest.mark.e2e]
 
 
 async def test_calls_on_a_follower_are_audited_and_survive_the_leader():

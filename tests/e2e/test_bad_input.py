@@ -24,7 +24,6 @@ from tests.support.swarm import TARGET, Swarm, process_spec, query_whoami, whoam
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("bad_input"),
 ]
 
 SLEEP = ("sleep", "1000")

@@ -20,7 +20,7 @@ from tests.support.load import HttpLoad
 from tests.support.managers import other_managers, wait_for_tasks
 from tests.support.swarm import query_whoami, whoami_spec, with_env
 
-pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("canary")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 PORT = 8080
 

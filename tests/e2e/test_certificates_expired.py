@@ -16,7 +16,7 @@ from swarmpy.snapshot.reader import SnapshotFile
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import wait_for_managers
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("certificates")]
+pytestmark = [pytest.mark.e2e]
 
 DAY_S = 86400.0
 

@@ -17,7 +17,7 @@ from swarmpy.model.node import Node as NodeRow
 from swarmpy.model.states import NodeState
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC, fast_heartbeats
 
-pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("cluster")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 OWN = {"swarmpyd", "taskhost", "dataplane", "worker"}
 

@@ -20,7 +20,6 @@ pytestmark = [
     pytest.mark.e2e,
     pytest.mark.slow,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("history"),
 ]
 
 FAST = ("--update-monitor", "100ms", "--rollback-monitor", "100ms", "-e", "PATH=/usr/bin:/bin")

@@ -26,7 +26,6 @@ from tests.support.swarm import Swarm, process_spec
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("bad_machine"),
     pytest.mark.needs("root"),
 ]
 

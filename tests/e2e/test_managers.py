@@ -22,7 +22,7 @@ from tests.support.managers import (
     wait_for_tasks,
 )
 
-pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("managers")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 SLEEP = ("sleep", "9999")
 

@@ -17,7 +17,7 @@ from tests.support.managers import other_managers, wait_for_managers, wait_for_t
 from tests.support.mesh import run_on_host
 from tests.support.swarm import WHOAMI
 
-pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("managers-move")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 FRESH = itertools.count(100)  # places that no node of the cluster has
 

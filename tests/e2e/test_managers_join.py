@@ -22,7 +22,7 @@ from swarmpy.security.identity import Identity
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import manager_statuses, member_id, wait_for_manager_removal, wait_for_managers
 
-pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("managers_join")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 ALREADY = "This node is already part of a swarm: use `swarmpy swarm leave` to leave it before joining another"
 REFUSED_CONFIGURATION = 78

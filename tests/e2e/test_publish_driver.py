@@ -27,7 +27,6 @@ from tests.support.udp_load import assert_no_udp_loss, udp_echo_spec
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("publish_driver"),
     pytest.mark.needs("root"),
 ]
 

@@ -33,7 +33,6 @@ pytestmark = [
     pytest.mark.e2e,
     pytest.mark.slow,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("publish_driver_hosts"),
     pytest.mark.needs("containers", "nft"),
 ]
 

@@ -18,7 +18,7 @@ from swarmpy.model.task import Task
 from tests.support.swarm import TARGET, Swarm, is_listening, query_whoami, whoami_spec, with_env
 from tests.support.udp_load import assert_no_udp_loss, udp_echo_spec, udp_request, udp_socket
 
-pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("published_ports")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 PORT = 8190
 SIZE = 2

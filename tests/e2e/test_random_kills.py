@@ -26,7 +26,6 @@ from tests.support.swarm import Swarm, process_spec, whoami_spec, with_env
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("attack_kills"),
 ]
 
 SEED = 11

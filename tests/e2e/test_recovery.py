@@ -27,7 +27,7 @@ from tests.support.snapshots import write
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("recovery")]
+pytestmark = [pytest.mark.e2e]
 
 QUICK = ClusterSpec(heartbeat_period_s=0.5)
 FORCE = ("swarm", "init", "--force-new-cluster")

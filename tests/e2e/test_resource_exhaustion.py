@@ -20,7 +20,6 @@ from tests.support.swarm import Swarm, process_spec, query_whoami, whoami_spec
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("attack_floods"),
 ]
 
 OPEN_FILES = 300

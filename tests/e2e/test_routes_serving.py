@@ -24,7 +24,6 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.needs("haproxy"),
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("routes_serving"),
 ]
 
 HOST, HTTP_PORT, HTTPS_PORT = "shop.test", 8080, 8443

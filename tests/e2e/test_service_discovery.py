@@ -16,7 +16,6 @@ from tests.support.swarm import TARGET, Swarm, is_listening, query_whoami, whoam
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("gate_names"),
 ]
 
 PORT = 8080

@@ -12,7 +12,6 @@ pytestmark = [
     pytest.mark.e2e,
     pytest.mark.slow,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("stack_releases"),
 ]
 
 FAST = {"update_config": {"monitor": "100ms"}, "rollback_config": {"monitor": "100ms"}}

@@ -11,7 +11,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.security import identity as identities
 from tests.support.swarm import Swarm, process_spec
 
-pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("keys")]
+pytestmark = [pytest.mark.e2e]
 
 
 async def start_anew(node: Node) -> None:

@@ -25,7 +25,6 @@ pytestmark = [
     pytest.mark.e2e,
     pytest.mark.slow,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("gate_zero_loss"),
 ]
 
 REPLICAS = 4
