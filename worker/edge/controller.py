@@ -231,7 +231,8 @@ class EdgeController:
                 await wait_with_timeout(self._clock, delay_s, self._wake.wait())
 
     def _find_htpasswd(self, digest: str) -> str:
-        texts = {route.htpasswd for route in self._table.routes.values()}
+        loaded = self._loaded or EMPTY  # HAProxy asks about the previous routes until a change is complete
+        texts = {route.htpasswd for route in (*self._table.routes.values(), *loaded.routes.values())}
         return next((text for text in texts if short_digest(text) == digest), "")
 
     async def _serve_socket(self, path: Path, listen: Callable[[Path], Awaitable[asyncio.Server]]) -> None:

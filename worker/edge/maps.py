@@ -35,7 +35,8 @@ Maps = dict[str, dict[str, str]]
 
 MAPS_BY_ROUTE_ID: Final = ("allow", "waiting", "latency", "sticky", "options", "slots")
 """The maps with a route ID among the `/`-separated parts of each key."""
-MAP_NAMES: Final = ("trusted", *MAPS_BY_ROUTE_ID, "guards", "routes", "hosts", "settings")
+MAPS_BY_PATH: Final = ("guards", "routes")
+MAP_NAMES: Final = ("trusted", *MAPS_BY_ROUTE_ID, *MAPS_BY_PATH, "hosts", "settings")
 """Entries are added in this order and removed in reverse, so that a request never finds half a route."""
 PRESENT: Final = "1"
 _HOST: Final = re.compile(r"(\*\.)?[a-z0-9_.-]{1,253}")

@@ -12,7 +12,7 @@ from swarmpy.model.endpoints import Backend, TargetPort, backends_for
 from swarmpy.model.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.edge.config import MAX_ROUTES, ServerName, backend_names
-from swarmpy.worker.edge.maps import MAP_NAMES, MAPS_BY_ROUTE_ID, PRESENT, Maps, RouteTable
+from swarmpy.worker.edge.maps import MAP_NAMES, MAPS_BY_PATH, MAPS_BY_ROUTE_ID, PRESENT, Maps, RouteTable
 from swarmpy.worker.edge.state import short_digest
 
 Command = tuple[str, ...]
@@ -158,8 +158,9 @@ def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:
 def with_removed_routes(current: Contents, desired: Contents) -> Contents | None:
     """Return the step before `desired` if that removes routes: no new request finds them, but they still work.
 
-    A request that has just found a route needs its options, its slot and its servers a moment later. A route that moves
-    to another service gets a new ID, so it counts as removed. One whose slot is needed at once cannot be kept.
+    A request that has just found a host needs its routes a moment later, and then a route's options, slot and servers.
+    A route that moves to another service gets a new ID, so it counts as removed. A route is not kept if its slot is
+    needed at once.
     """
     slots_in_use = set(desired.maps["slots"].values())
     removed = {route_id for route_id, slot in current.maps["slots"].items() if slot not in slots_in_use}
@@ -168,6 +169,10 @@ def with_removed_routes(current: Contents, desired: Contents) -> Contents | None
     maps = dict(desired.maps)
     for name in MAPS_BY_ROUTE_ID:
         kept = {key: value for key, value in current.maps[name].items() if not removed.isdisjoint(key.split("/"))}
+        maps[name] = maps[name] | kept
+    removed_hosts = current.maps["hosts"].keys() - maps["hosts"].keys()
+    for name in MAPS_BY_PATH:
+        kept = {key: value for key, value in current.maps[name].items() if key.partition("/")[0] in removed_hosts}
         maps[name] = maps[name] | kept
     servers = {server: on for server, on in current.servers.items() if server.route_id in removed}
     weights = {server: weight for server, weight in current.weights.items() if server in servers}

@@ -41,7 +41,7 @@ def statuses_after_each_command(monkeypatch, rig, *request):
 )
 async def test_no_request_fails_while_another_route_takes_it_over(rig, app, monkeypatch, before, after, service_id):
     await rig.set_backends(backend("one", app.port), backend("two", app.port, "other"))
-    await rig.set_routes(*before, htpasswd=HTPASSWD)
+    await rig.set_routes(*before, htpasswd=f"{HTPASSWD}#{service_id} {after}\n")  # no login is cached for this file
     statuses = statuses_after_each_command(monkeypatch, rig, "/admin", LOGIN)
     await rig.set_routes(*after, htpasswd=HTPASSWD, service_id=service_id)
     assert statuses == {200}

@@ -104,7 +104,7 @@ def test_the_first_step_of_a_removal_only_hides_the_route():
     table = table_of(RouteSpec(host="shop.test", port=80, allow=("10.0.0.0/8",), sticky=True))
     old = contents(table, "a")
     interim = with_removed_routes(old, contents(table_of(), current=old))
-    assert [command[2] for command in plan_commands(old, interim, SOURCE)] == ["hosts.map", "routes.map"]
+    assert list(plan_commands(old, interim, SOURCE)) == [("del", "map", "hosts.map", "shop.test")]
     assert with_removed_routes(old, contents(table, "b", current=old)) is None
 
 
