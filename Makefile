@@ -15,7 +15,7 @@ JOBS ?= 6
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help dev demo unit test check format docs reference proto sim sim-planted ci-faults faults trial apps qualify guide platforms bench e2e wheel lock archive try-arm clean
+.PHONY: help dev demo unit test test-rest test-all given-tests durations check format docs reference proto sim sim-planted ci-faults faults trial apps qualify guide platforms bench e2e wheel lock archive try-arm clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -45,11 +45,38 @@ unit: $(STAMP) ## Run the unit tests that are not marked slow (`make unit/manage
 unit/%: $(STAMP)
 	@$(BIN)/python -m pytest -q -m "not slow" tests/$@
 
-test: $(STAMP) ## Run all tests or TESTS="PATH...", JOBS=6 at a time (the last line lists what skipped tests need)
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -q $(TESTS)
+# The parts of the suite (tests/support/parts.py) run one after another, each even if an earlier one has failed.
+QUICK_PARTS := in-process quick quick-timed
+OTHER_PARTS := rest rest-timed
+PYTEST := $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder
+run_parts = $(MAKE) --no-print-directory --jobs 1 --keep-going $(if $(TESTS),given-tests,$(addprefix part/,$(1)))
 
-e2e: $(STAMP) ## Run only the end-to-end tests
-	@$(BIN)/python -m pytest -q -m e2e
+test: $(STAMP) ## Run the unit, property and simulation tests and an end-to-end test of each capability, or all in TESTS="PATH..."
+	+@$(call run_parts,$(QUICK_PARTS))
+
+test-rest: $(STAMP) ## Run the end-to-end tests that `make test` leaves out
+	+@$(call run_parts,$(OTHER_PARTS))
+
+test-all: $(STAMP) ## Run all tests, JOBS=6 at a time (each part's last line lists what its skipped tests need)
+	+@$(call run_parts,$(QUICK_PARTS) $(OTHER_PARTS))
+
+e2e: $(STAMP) ## Run all end-to-end tests
+	+@$(call run_parts,$(filter-out in-process,$(QUICK_PARTS) $(OTHER_PARTS)))
+
+# In-process tests rarely wait, and each further worker would have to collect them all. Timed tests need spare CPU.
+WORKERS = -n $(JOBS)
+part/in-process: WORKERS = -n logical --maxprocesses $(JOBS)
+part/quick-timed part/rest-timed: WORKERS = -n $$((($(JOBS) + 1) / 2))
+
+part/%: $(STAMP)
+	@echo "== tests: $*"
+	@$(PYTEST) $(WORKERS) --part $*
+
+given-tests: $(STAMP)
+	@$(PYTEST) $(WORKERS) $(TESTS)
+
+durations: $(STAMP) ## Update tests/durations.txt with the durations that the last test runs measured
+	@$(BIN)/python -m tests.support.durations
 
 check: $(STAMP) ## Check formatting, lint, types, layering and generated code
 	@$(BIN)/ruff format --check --quiet .
@@ -101,7 +128,7 @@ qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEE
 	@$(BIN)/python -m scripts.qualify $(STAGES) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(ARCHIVE),--archive $(ARCHIVE)) $(if $(LAST_ARCHIVE),--last-archive $(LAST_ARCHIVE))
 
-guide: $(STAMP) ## As root, run the commands of the whole guide; `make test` runs those for one server
+guide: $(STAMP) ## As root, run the commands of the whole guide; `make test-all` runs those for one server
 	@SWARMPY_WHOLE_GUIDE=1 SWARMPY_REQUIRE=root,apt,conda $(BIN)/python -m pytest -q tests/e2e/test_guide.py
 
 platforms: $(STAMP) ## As root, test the platforms that CI leaves out (PARTS="debian-12 containerd-2 system-python newest-python user")

@@ -23,6 +23,7 @@ from scripts.cluster.forks import shared_server
 from scripts.cluster.sandbox import isolated_run
 from tests.support.clock import IdleAwareLoop
 from tests.support.needs_plugin import NeedsPlugin
+from tests.support.parts_plugin import PartsPlugin, add_part_option, is_in_other_part
 
 ROOT: Final = Path(__file__).parent.parent
 
@@ -60,6 +61,10 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    add_part_option(parser)
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Run the tests in one sandbox that is cleaned up afterwards. pytest's own directories are kept for debugging."""
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())
@@ -70,6 +75,7 @@ def pytest_configure(config: pytest.Config) -> None:
     programs = Path(tempfile.mkdtemp(prefix="path-"))
     programs.chmod(0o755)  # for tasks that run as other users
     config.pluginmanager.register(NeedsPlugin(programs))
+    config.pluginmanager.register(PartsPlugin(config))
     if config.getoption("dist", "no") != "no":
         stack.enter_context(shared_server())
 
@@ -93,7 +99,7 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     gc.disable()
     try:
         if session.config.args_source is pytest.Config.ArgsSource.TESTPATHS and hasattr(session.config, "workerinput"):
-            load_a_part(session.config.workerinput)
+            import_share(session.config, session.config.workerinput)
         return (yield)
     finally:
         gc.freeze()
@@ -117,20 +123,19 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
         gc.enable()
 
 
-def load_a_part(worker: dict[str, Any]) -> None:
+def import_share(config: pytest.Config, worker: dict[str, Any]) -> None:
     """Import this xdist worker's share of the test modules, so that a fresh clone is compiled only once."""
-    modules = sorted(Path(__file__).parent.rglob("test_*.py"))
+    modules = sorted(path for path in Path(__file__).parent.rglob("test_*.py") if not is_in_other_part(path, config))
     for path in modules[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
         # Import errors are reported during collection.
         with contextlib.suppress(Exception, pytest.skip.Exception):
             importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Under xdist, run long modules first, so that no worker is left running one alone at the end."""
-    if config.getoption("dist", "no") != "no" or hasattr(config, "workerinput"):
-        items.sort(key=lambda item: ("e2e" not in item.keywords, "slow" not in item.keywords))
-    # Hypothesis draws examples from the constants of loaded modules. With all of them loaded, a property gets the same
-    # examples whichever tests ran before it.
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Load the whole project for Hypothesis, which draws examples from the constants of loaded modules.
+
+    A property then gets the same examples whichever tests ran before it.
+    """
     if any(isinstance(item, pytest.Function) and is_hypothesis_test(item.obj) for item in items):
         import_project()
