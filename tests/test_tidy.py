@@ -281,6 +281,7 @@ PURE: Final = (
     "worker/network/mesh/layout.py",
     "worker/network/mesh/wg_config.py",
     "worker/network/peers/detector.py",
+    "worker/reserve/history.py",
     "worker/reserve/policy.py",
     "worker/session/stats/counters.py",
     "worker/task/state.py",

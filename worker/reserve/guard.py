@@ -21,13 +21,12 @@ from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.executor.cgroup_manager import CgroupManager, find_task_cgroup
+from swarmpy.worker.reserve.history import SAMPLE_INTERVAL_S, UsageHistory
 from swarmpy.worker.reserve.meters import MemoryMeter, Meter, ProcessMeter
 from swarmpy.worker.reserve.policy import NEVER_KILLED, Candidate, Reserve
 from swarmpy.worker.task.outcome import Eviction
 from swarmpy.worker.task.runner import TaskRunner
 
-BASELINE_INTERVAL_S: Final = 10.0
-"""A task's baseline is measured after it has run for one whole interval."""
 RELEASE_TIMEOUT_S: Final = 30.0
 """How long an evicted task may take to release what it has used, before another one is evicted."""
 RETRY_DELAY_S: Final = 10.0
@@ -45,7 +44,7 @@ class ReserveGuard:
         self._amount = amount
         self._limit = 0
         self._has_new_limit = asyncio.Event()
-        self._baselines: dict[tuple[str, int], int | None] = {}  # by task ID and run
+        self._histories: dict[tuple[str, int], UsageHistory] = {}  # by task ID and run
         self._evicted: set[tuple[str, int]] = set()  # one that cannot exit must not be chosen again
 
     async def run(self) -> None:
@@ -54,8 +53,9 @@ class ReserveGuard:
             self._set_limit(None)  # a worker that was killed has left its limit
             return
         await self._runner.recovered.wait()
+        self._histories = {key: UsageHistory(is_new=False) for key in self._running_tasks()}
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._measure_baselines())
+            group.create_task(self._record_histories())
             while True:
                 limiting = group.create_task(self._apply_limits())
                 try:
@@ -101,12 +101,12 @@ class ReserveGuard:
         for key, assignment in self._running_tasks().items():
             if key in self._evicted:
                 continue
-            task = assignment.version.task
+            task, used = assignment.version.task, self._used_by(assignment.id)
             adjustment = NEVER_KILLED if assignment.fitting.no_oom_kill else task.container.oom_score_adj
             yield Candidate(
                 assignment.id,
-                self._used_by(assignment.id),
-                baseline=self._baselines.get(key) or 0,
+                used,
+                growth=tuple(self._history(key).growth(used)),
                 reserved=self._meter.reserved_by(task.reservations),
                 has_data=bool(writable_mounts(task)),
                 oom_score_adj=adjustment if self._meter.reason is Reason.OUT_OF_MEMORY else 0,
@@ -126,14 +126,16 @@ class ReserveGuard:
         except OSError as error:
             _log.warning("reserve_limit_failed", cgroup=str(self._meter.cgroup), error=str(error))
 
-    async def _measure_baselines(self) -> None:
-        self._baselines = dict.fromkeys(self._running_tasks())
+    async def _record_histories(self) -> None:
         while True:
-            tasks, known = self._running_tasks(), self._baselines
-            self._baselines = {key: known.get(key) for key in tasks}
-            async for key in iterate_cooperatively(key for key in tasks if key in known and known[key] is None):
-                self._baselines[key] = self._used_by(tasks[key].id)
-            await self._clock.sleep(BASELINE_INTERVAL_S)
+            self._histories = {key: self._history(key) for key in self._running_tasks()}
+            async for (task_id, _), history in iterate_cooperatively(self._histories.items()):
+                if used := self._used_by(task_id):  # after a failed read, all of its use would look like growth
+                    history.record(used)
+            await self._clock.sleep(SAMPLE_INTERVAL_S)
+
+    def _history(self, key: tuple[str, int]) -> UsageHistory:
+        return self._histories.get(key) or UsageHistory(is_new=True)
 
     def _running_tasks(self) -> dict[tuple[str, int], Assignment]:
         return {(task.id, task.run): task for task in self._runner.started_tasks()}

@@ -8,7 +8,7 @@ The reserve is measured against what the machine has available, so it holds what
     300         70          another program has grown, and the tasks have not: no eviction
     450         110         that program has ended, and a task leaks
     462         98          a shortage, but the tasks have grown by only 12 since the last reading without one
-    470         90          they have grown by 20: one is evicted
+    470         90          they have grown by 20: the task that leaks is evicted
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
+
+from swarmpy.worker.reserve.history import LAST_MINUTE_S, Growth
 
 MAX_INTERVAL_S: Final = 0.5
 MIN_INTERVAL_S: Final = 0.05
@@ -34,14 +36,30 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A task's use of one resource. `baseline` is its use shortly after its start; 0 until then."""
+    """A task's use of one resource. `growth` has an entry for each window in which it has grown."""
 
     task_id: str
     used: int
-    baseline: int = 0
+    growth: tuple[Growth, ...] = ()
     reserved: int = 0
     has_data: bool = False
     oom_score_adj: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _Score:
+    """A task's weighted growth.
+
+    Attributes:
+        growth: the most in any window.
+        new_growth: the same, without what only regains an earlier peak.
+        rate: per second, the highest among the windows with significant growth; 0 if there is none.
+    """
+
+    task: Candidate
+    growth: float
+    new_growth: float
+    rate: float
 
 
 class Reserve:
@@ -59,6 +77,8 @@ class Reserve:
             tolerance: how much the tasks may grow during a shortage, such as for a health check.
         """
         self._amount, self._tolerance = amount, tolerance
+        self._significant_growth = max(amount // 2, tolerance)
+        self._noise = max(tolerance // 4, 1)
         self._accepted_use = 0
         self._last: Reading | None = None
         self.limit = 0
@@ -82,25 +102,49 @@ class Reserve:
         self.limit = reading.used_by_tasks + spare + max(self._amount // 3, 2 * self._tolerance)
 
     def choose_victim(self, candidates: Iterable[Candidate], reading: Reading) -> Candidate | None:
-        """Return the task to evict; None if all are exempt, or too small to make a difference.
+        """Return the task to evict; None if the choice can wait, or if all tasks are exempt or tiny.
 
-        While half of the reserve is left, a task within its reservation is exempt. Nor is a steady task evicted for the
-        growth of smaller ones, such as a scheduled job on a server that has always been nearly full.
+        Growth is significant if it amounts to half of the reserve. While the other half is left, only a task with
+        significant growth and without data is evicted. So a small job may finish on a server that is nearly full, a
+        database may finish warming up, and a leak has to show itself before anything else is blamed for it.
         """
-        eligible = (task for task in candidates if task.used >= self._tolerance and task.oom_score_adj > NEVER_KILLED)
-        is_urgent = reading.available < self._amount // 2
-        if not is_urgent:
-            eligible = (task for task in eligible if task.used > task.reserved)
-        victim = max(eligible, key=lambda task: (_score(task, reading.total), task.used), default=None)
-        return victim if victim and (is_urgent or victim.used - victim.baseline >= self._tolerance) else None
+        eligible = [task for task in candidates if task.used >= self._noise and task.oom_score_adj > NEVER_KILLED]
+        over_reservation = [task for task in eligible if task.used > task.reserved]
+        victim = self._rank_first([self._score(task, reading.total) for task in over_reservation or eligible])
+        if victim is None or reading.available < self._amount // 2:
+            return victim
+        is_growing = any(_weigh(victim, growth) >= self._significant_growth for growth in victim.growth)
+        return victim if is_growing and not victim.has_data else None
+
+    def _rank_first(self, scores: list[_Score]) -> Candidate | None:
+        if growing := [score for score in scores if score.rate]:
+            fastest = max(growing, key=lambda score: (score.rate, score.task.used)).task
+            largest = max(growing, key=lambda score: score.new_growth).task
+            # A database that warms up is faster than a slow leak, so it has to lead in the amount as well.
+            return largest if fastest.has_data and not largest.has_data else fastest
+        ranked = sorted(
+            scores, key=lambda score: (score.growth // self._noise, not score.task.has_data, score.task.used)
+        )
+        return ranked[-1].task if ranked else None
+
+    def _score(self, task: Candidate, total: int) -> _Score:
+        adjustment = task.oom_score_adj * total / 1000  # as in the kernel
+        windows = (*task.growth, Growth(LAST_MINUTE_S, 0))  # an adjustment applies to a steady task too
+        amounts = [(_weigh(task, growth) + adjustment, growth.duration_s) for growth in windows]
+        rates = (amount / duration_s for amount, duration_s in amounts if amount >= self._significant_growth)
+        return _Score(
+            task,
+            growth=max(amounts)[0],
+            new_growth=max(_weigh(task, growth, regained_weight=0) for growth in windows) + adjustment,
+            rate=max(rates, default=0),
+        )
 
 
-def _score(task: Candidate, total: int) -> float:
-    """Rank a task by its use beyond its reservation.
+def _weigh(task: Candidate, growth: Growth, regained_weight: float = 1 / 4) -> float:
+    """Return how much a task's growth counts against it.
 
-    Growth counts four times as much as what the task has needed from the start, so that a leak outranks a larger,
-    steady server. A task with data counts half, since it needs a recovery. The adjustment has the kernel's meaning.
+    Only growth beyond its reservation counts. A return to an earlier peak counts little, since the use of many programs
+    oscillates, but it does count, since a leak may follow a peak. A task with data counts half: it needs a recovery.
     """
-    excess = max(task.used - task.reserved, 0)
-    growth = min(max(task.used - task.baseline, 0), excess)
-    return (growth + (excess - growth) / 4) / (2 if task.has_data else 1) + task.oom_score_adj * total / 1000
+    amount = growth.amount - growth.regained * (1 - regained_weight)
+    return min(amount, max(task.used - task.reserved, 0)) / (2 if task.has_data else 1)

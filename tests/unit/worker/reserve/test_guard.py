@@ -10,6 +10,7 @@ from swarmpy.model.container import HostConfig
 from swarmpy.model.spec import ContainerSpec, Resources, TaskSpec
 from swarmpy.reasons import Reason
 from swarmpy.worker.reserve.guard import RELEASE_TIMEOUT_S, RETRY_DELAY_S, ReserveGuard, keep_reserve
+from swarmpy.worker.reserve.history import SAMPLE_INTERVAL_S
 from swarmpy.worker.reserve.policy import Reading
 from tests.support.clock import FakeClock
 
@@ -89,6 +90,30 @@ async def test_a_slow_leak_is_evicted_instead_of_a_larger_steady_task():
     assert node.evictions == {"leak": "evicted at 317"}
 
 
+async def test_a_task_that_has_warmed_up_is_evicted_neither_for_a_job_nor_for_a_leak():
+    node = node_with(db=40, leak=20)
+    async with node.guarded():
+        await node.use(for_s=30)
+        await node.use(db=700, for_s=180)
+        node.start("job", 30)
+        node.used_by_others = 175
+        await node.use()
+        assert node.killed == []
+        node.end("job")
+        await node.use()
+        await node.use(leak=70)
+    assert node.killed == ["leak"]
+
+
+async def test_a_task_that_was_running_before_the_worker_has_not_grown_even_if_its_first_reading_fails():
+    node = node_with(db=0)
+    async with node.guarded():
+        await node.use(db=800, for_s=SAMPLE_INTERVAL_S)
+        node.start("leak", 130)
+        await node.use()
+    assert node.killed == ["leak"]
+
+
 async def test_no_other_task_is_evicted_while_the_victim_exits():
     node = node_with(site=100, hog=700)
     async with node.guarded():
@@ -120,7 +145,7 @@ async def test_a_victim_that_cannot_exit_does_not_shield_the_next():
     node = node_with(stuck=700, leak=100)
     async with node.guarded():
         await node.use(stuck=820, for_s=RELEASE_TIMEOUT_S + 1)
-        await node.use(leak=120)
+        await node.use(leak=140)
     assert node.killed == ["stuck", "leak"]
 
 

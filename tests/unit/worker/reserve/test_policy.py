@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarmpy.worker.reserve.history import Growth
 from swarmpy.worker.reserve.policy import MAX_INTERVAL_S, Candidate, Reading, Reserve
 
 
@@ -35,30 +36,48 @@ def test_fast_growth_is_measured_again_before_it_reaches_the_reserve():
     assert reserve.interval_s == MAX_INTERVAL_S
 
 
-@pytest.mark.parametrize(
-    ("victim", "other"),
-    [
-        ({"used": 400}, {"used": 100}),
-        ({"used": 200, "baseline": 50}, {"used": 400, "baseline": 390}),
-        ({"used": 500, "baseline": 500}, {"used": 80, "baseline": 40}),
-        ({"used": 200}, {"used": 300, "has_data": True}),
-        ({"used": 400, "has_data": True}, {"used": 100}),
-        ({"used": 50}, {"used": 500, "reserved": 500}),
-        ({"used": 50, "oom_score_adj": 500}, {"used": 400}),
-    ],
-    ids=["larger", "leak", "much larger", "stateless", "much larger with data", "unreserved", "adjusted"],
-)
+def grown(amount, *, minutes=1, regained=0, **fields):
+    return {"used": amount, "growth": (Growth(60 * minutes, amount, regained),)} | fields
+
+
+VICTIMS = {
+    "more growth": (grown(400), grown(100)),
+    "growth, not size": (grown(20), grown(10, used=800)),
+    "faster": (grown(60), grown(400, minutes=600)),
+    "significant, though slower": (grown(60, minutes=600), grown(40)),
+    "a new peak": (grown(60, minutes=600), grown(160, regained=160)),
+    "a return to a peak": (grown(160, regained=160), grown(20, used=500)),
+    "stateless": (grown(200), grown(300, has_data=True)),
+    "stateless, though slower": (grown(200, minutes=600), grown(300, has_data=True)),
+    "stateless, beside large swings": (grown(60, minutes=600), grown(800, regained=800, has_data=True)),
+    "much more growth with data": (grown(400, has_data=True), grown(100)),
+    "steady and stateless": ({"used": 100}, grown(6, used=500, has_data=True)),
+    "steady and larger": ({"used": 400}, {"used": 100}),
+    "unreserved": ({"used": 50}, grown(500, reserved=500)),
+    "further beyond its reservation": (grown(100), grown(500, reserved=450)),
+    "adjusted up": ({"used": 50, "oom_score_adj": 500}, grown(400)),
+    "not adjusted down": (grown(50), grown(400, oom_score_adj=-500)),
+}
+
+
+@pytest.mark.parametrize(("victim", "other"), VICTIMS.values(), ids=VICTIMS)
 def test_the_victim(victim, other):
     candidates = [Candidate("other", **other), Candidate("victim", **victim)]
-    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 0, 1000)).task_id == "victim"
+    for ordered in (candidates, candidates[::-1]):
+        assert Reserve(100, 16).choose_victim(ordered, Reading(1000, 0, 1000)).task_id == "victim"
 
 
-def test_a_steady_server_is_evicted_for_a_small_job_only_when_half_of_the_reserve_is_gone():
-    server, job = Candidate("server", 500, baseline=495), Candidate("job", 20)
-    assert Reserve(100, 16).choose_victim([server, job], Reading(1000, 60, 520)) is None
-    assert Reserve(100, 16).choose_victim([server, job], Reading(1000, 40, 520)) == server
+@pytest.mark.parametrize(
+    "fields",
+    [grown(30), grown(300, has_data=True), grown(300, reserved=300), {"used": 50, "oom_score_adj": 500}],
+    ids=["small job", "data", "reserved", "adjusted up"],
+)
+def test_a_task_that_may_not_be_a_leak_is_evicted_only_when_half_of_the_reserve_is_gone(fields):
+    candidates = [Candidate("server", 200, reserved=fields.get("reserved", 0)), Candidate("victim", **fields)]
+    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 60, 520)) is None
+    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 40, 520)).task_id == "victim"
 
 
 def test_exempt_and_tiny_tasks_are_not_evicted():
-    candidates = [Candidate("exempt", 900, oom_score_adj=-1000), Candidate("tiny", 15)]
+    candidates = [Candidate("exempt", 900, oom_score_adj=-1000), Candidate("tiny", 3)]
     assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 0, 1000)) is None

@@ -1,0 +1,93 @@
+"""A task's recent growth, from a history of its use that has a fixed size. Pure.
+
+A database that warmed up an hour ago may have grown by more than a slow leak ever will, so the amount within a window
+cannot tell them apart. The shape can: a leak rises in every part of some window, and a warm-up in only a few.
+
+The history keeps the peak use of the last 16 periods of 15 seconds, of 30 seconds, of a minute, and so on up to 34
+hours. Growth counts if the peak has risen in each of the last 8 or more periods of one length. For example:
+
+    peaks, oldest first                     growth
+    100 103 106 109 112 115 118 121 124     24      a slow leak
+     40 400 400 400 400 400 400 400 400     none    a warm-up
+     40 400 401 402 403 404 405 406 407     16      growth counts up to twice what its slowest period would give
+
+Whatever a task has gained in the last minute counts too, which covers a sudden leak and a task that has just started.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+SAMPLE_INTERVAL_S: Final = 15.0
+LAST_MINUTE_S: Final = 60.0
+_LAST_MINUTE_SAMPLES: Final = int(LAST_MINUTE_S / SAMPLE_INTERVAL_S)
+_MIN_PERIODS: Final = 8
+_MAX_PERIODS: Final = 2 * _MIN_PERIODS
+_PERIOD_LENGTHS: Final = 14
+
+
+@dataclass(frozen=True, slots=True)
+class Growth:
+    """A task's growth over one window that ends now.
+
+    Attributes:
+        regained: the part of `amount` that only brings the task back to a peak from before the window.
+    """
+
+    duration_s: float
+    amount: int
+    regained: int = 0
+
+
+class UsageHistory:
+    """The use of one resource by one task, sampled every `SAMPLE_INTERVAL_S`. It covers up to three weeks."""
+
+    def __init__(self, *, is_new: bool) -> None:
+        """
+        Args:
+            is_new: whether the task has just started from nothing. If not, its first sample is no growth.
+        """
+        self._peaks: list[list[int]] = [[0] if is_new else []]  # oldest first; each row's periods are twice as long
+        self._samples = int(is_new)
+
+    def record(self, used: int) -> None:
+        self._samples += 1
+        peak = used
+        for level in range(_PERIOD_LENGTHS):
+            if level == len(self._peaks):
+                self._peaks.append([])
+            row = self._peaks[level]
+            row[:] = *row[-_MAX_PERIODS:], peak
+            if self._samples % (2 << level):
+                return
+            peak = max(row[-2:])
+
+    def growth(self, used: int) -> Iterator[Growth]:
+        """Yield the growth up to the present use, for each window in which there is any."""
+        earlier_peak = 0  # before the windows of the current row
+        for level, row in reversed(list(enumerate(self._peaks))):
+            if level == 0 and (last_minute := row[-_LAST_MINUTE_SAMPLES:]) and used > min(last_minute):
+                peak = max([earlier_peak, *row[:-_LAST_MINUTE_SAMPLES]])
+                yield _growth(_LAST_MINUTE_SAMPLES, min(last_minute), used, peak)
+            for periods, max_amount in _sustained_rises(row):
+                *before, start = row[:-periods]
+                if used > start:
+                    yield _growth(periods << level, max(start, used - max_amount), used, max([earlier_peak, *before]))
+            earlier_peak = max([earlier_peak, *row[:-_MIN_PERIODS]])
+
+
+def _sustained_rises(peaks: list[int]) -> Iterator[tuple[int, int]]:
+    """Yield each number of final periods in which the peak always rose, with the most growth that may count for it."""
+    smallest_rise = max(peaks, default=0)
+    for periods in range(1, len(peaks)):
+        smallest_rise = min(smallest_rise, peaks[-periods] - peaks[-periods - 1])
+        if smallest_rise <= 0:
+            return
+        if periods >= _MIN_PERIODS:
+            yield periods, 2 * periods * smallest_rise
+
+
+def _growth(samples: int, start: int, used: int, earlier_peak: int) -> Growth:
+    return Growth(samples * SAMPLE_INTERVAL_S, used - start, regained=max(min(earlier_peak, used) - start, 0))
