@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import os
-import re
-from typing import Final, NamedTuple
+from typing import Final
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _READ_BYTES: Final = 64 * 1024
 _SENT_BYTES_COLUMN: Final = 8
-_ZFS_CACHE_SIZES: Final = re.compile(rb"^(size|c_min) +\d+ +(\d+)$", re.MULTILINE)
 
 
 def read_file(path: str) -> bytes | None:
@@ -33,6 +31,16 @@ def find_value(text: bytes | None, key: bytes) -> int | None:
     return int(rest.split(maxsplit=1)[0]) if found else None
 
 
+def sum_values(text: bytes | None, *keys: bytes) -> int:
+    return sum(find_value(text, key) or 0 for key in keys)
+
+
+def read_number(path: str) -> int | None:
+    """Return the number in a file; None if it cannot be read, or has the "max" of a cgroup without a limit."""
+    text = (read_file(path) or b"").strip()
+    return int(text) if text.isdigit() else None
+
+
 def read_interfaces(path: str) -> dict[str, tuple[int, int]]:
     """Return the bytes received and sent by each interface in a `net/dev` file, except loopback."""
     found = {}
@@ -49,27 +57,3 @@ def sum_interfaces(interfaces: dict[str, tuple[int, int]]) -> tuple[int | None, 
     if not interfaces:
         return None, None
     return sum(pair[0] for pair in interfaces.values()), sum(pair[1] for pair in interfaces.values())
-
-
-class MachineMemory(NamedTuple):
-    total_bytes: int
-    available_bytes: int
-    free_swap_bytes: int
-    page_cache_bytes: int
-
-
-def read_memory(proc: str) -> MachineMemory | None:
-    """Return the machine's memory, or None if it cannot be read. Caches that can be reclaimed count as available."""
-    meminfo = read_file(f"{proc}/meminfo")
-    total, available, swap = (find_value(meminfo, key) for key in (b"MemTotal:", b"MemAvailable:", b"SwapFree:"))
-    if total is None or available is None:
-        return None
-    cache = sum(find_value(meminfo, key) or 0 for key in (b"Active(file):", b"Inactive(file):"))
-    available_bytes = (available << 10) + _reclaimable_zfs_cache_bytes(proc)
-    return MachineMemory(total << 10, available_bytes, (swap or 0) << 10, cache << 10)
-
-
-def _reclaimable_zfs_cache_bytes(proc: str) -> int:
-    """Return the part of ZFS's cache that it gives up on demand. `MemAvailable` counts none of it."""
-    rows = dict(_ZFS_CACHE_SIZES.findall(read_file(f"{proc}/spl/kstat/zfs/arcstats") or b""))
-    return max(int(rows.get(b"size", 0)) - int(rows.get(b"c_min", 0)), 0)

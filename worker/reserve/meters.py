@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
 from swarmpy.model.spec import Resources
 from swarmpy.reasons import Reason
-from swarmpy.worker.machine.kernel_files import find_value, read_file, read_memory
+from swarmpy.worker.machine.kernel_files import read_file, read_number, sum_values
+from swarmpy.worker.machine.memory import read_memory, resident_bytes
 from swarmpy.worker.reserve.policy import Reading
 from swarmpy.worker.task.outcome import format_size
 
@@ -55,17 +55,17 @@ class MemoryMeter:
     reason = Reason.OUT_OF_MEMORY
     tolerance = 16 << 20
 
-    def __init__(self, cgroup: Path, proc: str = "/proc") -> None:
-        self.cgroup, self._proc = cgroup, proc
+    def __init__(self, cgroup: Path, proc: str = "/proc", sys: str = "/sys") -> None:
+        self.cgroup, self._proc, self._sys = cgroup, proc, sys
         self._is_v2 = (cgroup / "memory.current").exists()
         self._high_bytes: int | None = None
         self._usable_swap_bytes = 0
 
     def read(self) -> Reading:
-        if (memory := read_memory(self._proc)) is None:
+        if (memory := read_memory(self._proc, self._sys)) is None:
             raise OSError(f"cannot read MemAvailable from {self._proc}/meminfo")
         high_bytes = self._high_bytes
-        is_over_limit = high_bytes and _read_number(f"{self.cgroup}/memory.current") >= high_bytes + self.tolerance
+        is_over_limit = high_bytes and _read_use(f"{self.cgroup}/memory.current") >= high_bytes + self.tolerance
         self._usable_swap_bytes = 0 if is_over_limit else memory.free_swap_bytes
         # MemAvailable sets aside up to half of the page cache. That is part of the reserve, not additional to it.
         available_bytes = max(memory.available_bytes, memory.page_cache_bytes) + self._usable_swap_bytes
@@ -76,15 +76,12 @@ class MemoryMeter:
         return min((128 << 20) + total // 100, total // 6, 512 << 20)
 
     def used_by(self, cgroup: Path) -> int:
-        if self._is_v2:
-            return self._resident_bytes(cgroup) + _read_number(f"{cgroup}/memory.swap.current")
-        return _sum_values(read_file(f"{cgroup}/memory.stat"), b"total_rss ", b"total_shmem ", b"total_swap ")
-
-    def _resident_bytes(self, cgroup: Path) -> int:
-        add = partial(_sum_values, read_file(f"{cgroup}/memory.stat"))
-        in_kernel = add(b"kernel_stack ", b"pagetables ", b"sock ", b"slab_unreclaimable ")
-        in_kernel = max(in_kernel, add(b"kernel ", b"sock ") - add(b"slab_reclaimable "))  # since Linux 5.18
-        return add(b"anon ", b"shmem ") + in_kernel
+        stat = read_file(f"{cgroup}/memory.stat")
+        if not self._is_v2:
+            return sum_values(stat, b"total_rss ", b"total_shmem ", b"total_swap ")
+        # Pages that are in RAM as well as in swap count once, or a task would seem to grow when it is swapped.
+        swapped_bytes = _read_use(f"{cgroup}/memory.swap.current") - sum_values(stat, b"swapcached ", b"zswap ")
+        return resident_bytes(stat) + max(swapped_bytes, 0)
 
     def reserved_by(self, reservations: Resources) -> int:
         return reservations.memory_bytes
@@ -94,11 +91,11 @@ class MemoryMeter:
             return  # it has no limit that slows tasks down instead of killing the largest process
         high_bytes = None
         if limit is not None:
-            resident_bytes, used_bytes = self._resident_bytes(self.cgroup), self.used_by(self.cgroup)
-            growth_bytes = limit - used_bytes - self._usable_swap_bytes
+            in_ram_bytes = resident_bytes(read_file(f"{self.cgroup}/memory.stat"))
+            growth_bytes = limit - self.used_by(self.cgroup) - self._usable_swap_bytes
             if growth_bytes < _MAX_BURST_BYTES:
-                kept_bytes = min(resident_bytes + 2 * self.tolerance, self._high_bytes or limit)
-                high_bytes = max(resident_bytes + growth_bytes, kept_bytes)  # no other program squeezes the tasks out
+                kept_bytes = min(in_ram_bytes + 2 * self.tolerance, self._high_bytes or limit)
+                high_bytes = max(in_ram_bytes + growth_bytes, kept_bytes)  # no other program squeezes the tasks out
         (self.cgroup / "memory.high").write_text(str(high_bytes or "max"))
         self._high_bytes = high_bytes
 
@@ -112,19 +109,23 @@ class ProcessMeter:
     reason = Reason.OUT_OF_PROCESSES
     tolerance = 100
 
-    def __init__(self, cgroup: Path, proc: str = "/proc") -> None:
-        self.cgroup, self._proc = cgroup, proc
+    def __init__(self, cgroup: Path, proc: str = "/proc", sys: str = "/sys") -> None:
+        self.cgroup, self._proc, self._sys = cgroup, proc, sys
 
     def read(self) -> Reading:
         total = min(int(Path(self._proc, "sys/kernel", name).read_bytes()) for name in ("pid_max", "threads-max"))
         existing = int(Path(self._proc, "loadavg").read_bytes().partition(b"/")[2].partition(b" ")[0])
-        return Reading(total, total - existing, self.used_by(self.cgroup))
+        available = total - existing
+        for container in (Path(self._sys, "fs/cgroup"), Path(self._sys, "fs/cgroup/pids")):  # in cgroup v2, and in v1
+            if (limit := read_number(f"{container}/pids.max")) is not None:
+                total, available = min(total, limit), min(available, limit - self.used_by(container))
+        return Reading(total, available, self.used_by(self.cgroup))
 
     def default_reserve(self, total: int) -> int:
         return total // 8
 
     def used_by(self, cgroup: Path) -> int:
-        return _read_number(f"{cgroup}/pids.current")
+        return _read_use(f"{cgroup}/pids.current")
 
     def reserved_by(self, reservations: Resources) -> int:
         return reservations.pids
@@ -136,9 +137,5 @@ class ProcessMeter:
         return f"evicted with {used} processes and threads, because its node ran out of process IDs"
 
 
-def _sum_values(stat: bytes | None, *keys: bytes) -> int:
-    return sum(find_value(stat, key) or 0 for key in keys)
-
-
-def _read_number(path: str) -> int:
-    return int(read_file(path) or 0)
+def _read_use(path: str) -> int:
+    return read_number(path) or 0

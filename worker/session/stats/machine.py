@@ -10,14 +10,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from swarmpy.model.stats_report import DiskSample
-from swarmpy.worker.machine.kernel_files import (
-    TICKS_PER_S,
-    find_value,
-    read_file,
-    read_interfaces,
-    read_memory,
-    sum_interfaces,
-)
+from swarmpy.worker.machine.kernel_files import TICKS_PER_S, find_value, read_file, read_interfaces, sum_interfaces
+from swarmpy.worker.machine.memory import read_memory
 from swarmpy.worker.session.stats.counters import ResourceCounters
 
 
@@ -33,10 +27,10 @@ class HostUsageSample:
 def read_machine(proc: str, sys: str) -> HostUsageSample:
     """Read the machine's counters from procfs and sysfs, which are mounted at these paths."""
     cpus = [line for line in (read_file(f"{proc}/stat") or b"").splitlines() if line.startswith(b"cpu")]
-    memory, vmstat = read_memory(proc), read_file(f"{proc}/vmstat")
+    memory, vmstat = read_memory(proc, sys), read_file(f"{proc}/vmstat")
     counters = ResourceCounters(
         _busy_s(cpus[0]) if cpus else None,
-        max(0, memory.total_bytes - memory.available_bytes) if memory else None,
+        memory.total_bytes - memory.available_bytes if memory else None,
         *sum_interfaces(_external_interfaces(proc, sys)),
         _kib(find_value(vmstat, b"pgpgin ")),
         _kib(find_value(vmstat, b"pgpgout ")),

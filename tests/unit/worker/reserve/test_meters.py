@@ -1,5 +1,7 @@
 """The accounting of memory and process IDs, on copies of the kernel's files."""
 
+import pytest
+
 from swarmpy.worker.reserve.meters import MemoryMeter, ProcessMeter
 from swarmpy.worker.reserve.policy import Reading
 
@@ -10,7 +12,7 @@ def make_meter(kind, directory, files):
     for name, text in files.items():
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(text)
-    return kind(directory, str(directory))
+    return kind(directory, str(directory), str(directory))
 
 
 def test_memory_includes_swap_and_tmpfs_but_no_cache(tmp_path):
@@ -19,9 +21,16 @@ def test_memory_includes_swap_and_tmpfs_but_no_cache(tmp_path):
     assert make_meter(MemoryMeter, tmp_path, files).read() == Reading(1000 << 10, 300 << 10, 1111)
 
 
-def test_the_cache_of_zfs_is_available(tmp_path):
-    files = {"meminfo": MEMINFO, "spl/kstat/zfs/arcstats": "c_min  4  1024\nsize   4  3072\nl2_size  4  99\n"}
-    assert make_meter(MemoryMeter, tmp_path, files).read().available == 302 << 10
+def test_a_task_does_not_grow_by_being_swapped(tmp_path):
+    meter = make_meter(MemoryMeter, tmp_path, {"memory.current": "0"})
+    for stat, swapped in (
+        ("anon 400\n", 0),
+        ("anon 100\nkernel 90\nzswap 90\nzswapped 300\n", 300),
+        ("anon 400\nswapcached 300\n", 300),
+    ):
+        (tmp_path / "memory.stat").write_text(stat)
+        (tmp_path / "memory.swap.current").write_text(str(swapped))
+        assert meter.used_by(tmp_path) == 400
 
 
 def test_memory_is_limited_only_when_a_burst_could_exhaust_it(tmp_path):
@@ -34,7 +43,8 @@ def test_memory_is_limited_only_when_a_burst_could_exhaust_it(tmp_path):
 def with_swap(directory):
     """Return a meter for tasks that have 400 MiB in memory and 50 in swap, of which 500 are free."""
     files = {
-        "meminfo": f"MemTotal: {1000 << 10} kB\nMemAvailable: {100 << 10} kB\nSwapFree: {500 << 10} kB\n",
+        "meminfo": f"MemTotal: {1000 << 10} kB\nMemAvailable: {100 << 10} kB\n"
+        f"SwapTotal: {550 << 10} kB\nSwapFree: {500 << 10} kB\n",
         "memory.stat": f"anon {400 << 20}\n",
         "memory.current": str(400 << 20),
         "memory.swap.current": str(50 << 20),
@@ -59,6 +69,15 @@ def test_swap_is_not_available_to_tasks_that_cannot_be_swapped_out(tmp_path):
     assert meter.read().available == 100 << 20
 
 
+PROCESSES = {"sys/kernel/pid_max": "32768\n", "sys/kernel/threads-max": "8000\n", "loadavg": "0.1 0.2 0.3 2/300 77\n"}
+
+
 def test_process_ids_end_at_the_lower_of_the_kernels_limits(tmp_path):
-    files = {"sys/kernel/pid_max": "32768\n", "sys/kernel/threads-max": "8000\n", "loadavg": "0.1 0.2 0.3 2/300 77\n"}
-    assert make_meter(ProcessMeter, tmp_path, files | {"pids.current": "40\n"}).read() == Reading(8000, 7700, 40)
+    files = PROCESSES | {"pids.current": "40\n", "fs/cgroup/pids.max": "max\n"}
+    assert make_meter(ProcessMeter, tmp_path, files).read() == Reading(8000, 7700, 40)
+
+
+@pytest.mark.parametrize("root", ["fs/cgroup", "fs/cgroup/pids"])
+def test_process_ids_end_at_the_limit_of_the_nodes_container(tmp_path, root):
+    files = PROCESSES | {"pids.current": "40\n", f"{root}/pids.max": "2048\n", f"{root}/pids.current": "148\n"}
+    assert make_meter(ProcessMeter, tmp_path, files).read() == Reading(2048, 1900, 40)
