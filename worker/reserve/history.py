@@ -12,12 +12,14 @@ hours. Growth counts if the peak has risen in each of the last 8 or more periods
      40 400 401 402 403 404 405 406 407     16      growth counts up to twice what its slowest period would give
 
 Whatever a task has gained in the last minute counts too, which covers a sudden leak and a task that has just started.
+Its gain in the last half hour is reported as well, but not as ongoing: that may be a job, the first steps of a leak, or
+a warm-up that has ended.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 SAMPLE_INTERVAL_S: Final = 15.0
@@ -26,6 +28,8 @@ _LAST_MINUTE_SAMPLES: Final = int(LAST_MINUTE_S / SAMPLE_INTERVAL_S)
 _MIN_PERIODS: Final = 8
 _MAX_PERIODS: Final = 2 * _MIN_PERIODS
 _PERIOD_LENGTHS: Final = 14
+_HALF_HOUR_LEVEL: Final = 3
+_HALF_HOUR_SAMPLES: Final = _MAX_PERIODS << _HALF_HOUR_LEVEL
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +38,13 @@ class Growth:
 
     Attributes:
         regained: the part of `amount` that only brings the task back to a peak from before the window.
+        is_ongoing: whether the growth is known to continue.
     """
 
     duration_s: float
     amount: int
     regained: int = 0
+    is_ongoing: bool = True
 
 
 class UsageHistory:
@@ -51,8 +57,11 @@ class UsageHistory:
         """
         self._peaks: list[list[int]] = [[0] if is_new else []]  # oldest first; each row's periods are twice as long
         self._samples = int(is_new)
+        self._first_use = 0
 
     def record(self, used: int) -> None:
+        if not self._samples:
+            self._first_use = used
         self._samples += 1
         peak = used
         for level in range(_PERIOD_LENGTHS):
@@ -65,16 +74,24 @@ class UsageHistory:
             peak = max(row[-2:])
 
     def growth(self, used: int) -> Iterator[Growth]:
-        """Yield the growth up to the present use, for each window in which there is any."""
+        """Return the growth up to the present use, for each window in which there is any."""
+        return (growth for growth in self._changes(used) if growth.amount > 0)
+
+    def _changes(self, used: int) -> Iterator[Growth]:
+        if not self._samples:
+            return
+        if self._samples <= _HALF_HOUR_SAMPLES:
+            yield replace(_growth(_HALF_HOUR_SAMPLES, self._first_use, used, 0), is_ongoing=False)
         earlier_peak = 0  # before the windows of the current row
         for level, row in reversed(list(enumerate(self._peaks))):
-            if level == 0 and (last_minute := row[-_LAST_MINUTE_SAMPLES:]) and used > min(last_minute):
+            if level == _HALF_HOUR_LEVEL and self._samples > _HALF_HOUR_SAMPLES:
+                yield replace(_growth(_HALF_HOUR_SAMPLES, row[0], used, earlier_peak), is_ongoing=False)
+            if level == 0:
                 peak = max([earlier_peak, *row[:-_LAST_MINUTE_SAMPLES]])
-                yield _growth(_LAST_MINUTE_SAMPLES, min(last_minute), used, peak)
+                yield _growth(_LAST_MINUTE_SAMPLES, min(row[-_LAST_MINUTE_SAMPLES:]), used, peak)
             for periods, max_amount in _sustained_rises(row):
                 *before, start = row[:-periods]
-                if used > start:
-                    yield _growth(periods << level, max(start, used - max_amount), used, max([earlier_peak, *before]))
+                yield _growth(periods << level, max(start, used - max_amount), used, max([earlier_peak, *before]))
             earlier_peak = max([earlier_peak, *row[:-_MIN_PERIODS]])
 
 

@@ -52,7 +52,7 @@ class _Score:
 
     Attributes:
         growth: the most in any window.
-        new_growth: the same, without what only regains an earlier peak.
+        new_growth: the most that is ongoing and exceeds the task's earlier peaks.
         rate: per second, the highest among the windows with significant growth; 0 if there is none.
     """
 
@@ -113,7 +113,7 @@ class Reserve:
         victim = self._rank_first([self._score(task, reading.total) for task in over_reservation or eligible])
         if victim is None or reading.available < self._amount // 2:
             return victim
-        is_growing = any(_weigh(victim, growth) >= self._significant_growth for growth in victim.growth)
+        is_growing = any(self._weigh(victim, growth) >= self._significant_growth for growth in victim.growth)
         return victim if is_growing and not victim.has_data else None
 
     def _rank_first(self, scores: list[_Score]) -> Candidate | None:
@@ -122,29 +122,34 @@ class Reserve:
             largest = max(growing, key=lambda score: score.new_growth).task
             # A database that warms up is faster than a slow leak, so it has to lead in the amount as well.
             return largest if fastest.has_data and not largest.has_data else fastest
-        ranked = sorted(
-            scores, key=lambda score: (score.growth // self._noise, not score.task.has_data, score.task.used)
-        )
-        return ranked[-1].task if ranked else None
+        first = max(scores, key=self._order_small_growth, default=None)
+        return first.task if first else None
+
+    def _order_small_growth(self, score: _Score) -> tuple[float, ...]:
+        return score.growth // self._noise, score.new_growth // self._noise, not score.task.has_data, score.task.used
 
     def _score(self, task: Candidate, total: int) -> _Score:
         adjustment = task.oom_score_adj * total / 1000  # as in the kernel
         windows = (*task.growth, Growth(LAST_MINUTE_S, 0))  # an adjustment applies to a steady task too
-        amounts = [(_weigh(task, growth) + adjustment, growth.duration_s) for growth in windows]
+        amounts = [(self._weigh(task, growth) + adjustment, growth.duration_s) for growth in windows]
         rates = (amount / duration_s for amount, duration_s in amounts if amount >= self._significant_growth)
+        ongoing = (growth for growth in windows if growth.is_ongoing)
         return _Score(
             task,
             growth=max(amounts)[0],
-            new_growth=max(_weigh(task, growth, regained_weight=0) for growth in windows) + adjustment,
+            new_growth=max(self._weigh(task, growth, regained_weight=0) for growth in ongoing) + adjustment,
             rate=max(rates, default=0),
         )
 
+    def _weigh(self, task: Candidate, growth: Growth, regained_weight: float = 1 / 4) -> float:
+        """Return how much a task's growth counts against it.
 
-def _weigh(task: Candidate, growth: Growth, regained_weight: float = 1 / 4) -> float:
-    """Return how much a task's growth counts against it.
-
-    Only growth beyond its reservation counts. A return to an earlier peak counts little, since the use of many programs
-    oscillates, but it does count, since a leak may follow a peak. A task with data counts half: it needs a recovery.
-    """
-    amount = growth.amount - growth.regained * (1 - regained_weight)
-    return min(amount, max(task.used - task.reserved, 0)) / (2 if task.has_data else 1)
+        A return to an earlier peak counts little, since the use of many programs oscillates, but it does count, since
+        a leak may follow a peak. Growth that may have ended is never significant. A task with data needs a recovery,
+        so it counts half, and its usual swings count no more than the tolerance, however large they are.
+        """
+        swing = growth.regained * regained_weight
+        amount = growth.amount - growth.regained + (min(swing, self._tolerance) if task.has_data else swing)
+        if not growth.is_ongoing:
+            amount = min(amount, self._significant_growth / 2)
+        return min(amount, max(task.used - task.reserved, 0)) / (2 if task.has_data else 1)

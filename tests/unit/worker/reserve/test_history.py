@@ -141,6 +141,24 @@ def test_a_leak_of_a_week_is_evicted_for_a_query():
     assert first_victim(tasks, since=-168 * HOUR, until=1) == "leak"
 
 
+def test_a_job_that_started_minutes_ago_is_evicted_for_a_query():
+    assert first_victim({"db": plus(WARMED_UP, job(50, start=3)), "job": job(50)}) == "job"
+
+
+@pytest.mark.parametrize("with_data", [("db",), ("db", "leak")])
+@pytest.mark.parametrize("swing_mib", [50, 300])
+def test_the_first_steps_of_a_leak_count_more_than_the_swings_of_a_database(swing_mib, with_data):
+    tasks = {"db": plus(ramp(-70, -60, 340, 700), wave(swing_mib, period=3)), "leak": leak(180, since=0, step_mib=10)}
+    assert first_victim(tasks, with_data=with_data) == "leak"
+
+
+@pytest.mark.parametrize("with_data", [(), ("db",), ("db", "leak")])
+@pytest.mark.parametrize("mib_per_hour", [200, 1000, 6000])
+def test_a_warm_up_that_ended_minutes_ago_counts_less_than_a_leak(mib_per_hour, with_data):
+    tasks = {"db": ramp(-4, -2, 40, 400), "leak": leak(mib_per_hour, since=0)}
+    assert first_victim(tasks, with_data=with_data) == "leak"
+
+
 def test_many_small_jobs_are_evicted_before_the_database():
     assert first_victim({"db": WARMED_UP} | {f"job{number}": job(10) for number in range(10)}).startswith("job")
 
@@ -171,7 +189,7 @@ def history_of(uses, *, is_new=False):
 
 
 def test_only_a_new_task_has_grown_by_its_first_sample():
-    assert list(history_of([], is_new=True).growth(50)) == [Growth(60, 50)]
+    assert list(history_of([], is_new=True).growth(50)) == [Growth(1920, 50, is_ongoing=False), Growth(60, 50)]
     assert list(history_of([]).growth(50)) == list(history_of([50]).growth(50)) == []
 
 
