@@ -50,6 +50,7 @@ class Reason(enum.StrEnum):
     SMOKE_TEST_FAILED = "smoke_test_failed"
     DATA_MISSING = "data_missing"
     SIGNALLED = "signalled"
+    PROGRAM_FAULT = "program_fault"  # a program of the node is missing or broken; also why a task has no node
 
     # A version's verdict, which may also have the reason of a task
     EXITED_EARLY = "exited_early"

@@ -98,7 +98,7 @@ def for_paused_upgrade(failed: NodeUpgrade) -> IssueAdvice:
 def for_unserved_routes() -> IssueAdvice:
     return IssueAdvice(
         f"no node that is up has HAProxy {MIN_VERSIONS['haproxy']} or later and meets the constraints for routes",
-        "have an admin install the package haproxy on a node and restart swarmpyd there, or check the nodes' labels",
+        "have an admin install the package haproxy on a node, or check the nodes' labels",
     )
 
 
@@ -377,6 +377,8 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
         fix = f"correct the program, or limit it with `swarmpy service update --limit-pids NUMBER {name}`"
     elif task.status_reason == Reason.UNHEALTHY:
         fix = f"read `swarmpy service logs {name}`; if the program starts slowly, raise --health-start-period"
+    elif task.has_program_fault:
+        fix = "have an admin repair the task's node; `swarmpy info` there has the details"
     elif task.status_reason in COMMAND_REASONS:
         fix = f"correct the command or the image with `swarmpy service update {name}`"
     elif task.state is TaskState.REJECTED:

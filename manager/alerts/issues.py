@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.alerts import advice, shortages
+from swarmpy.manager.alerts import advice, programs, shortages
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
 from swarmpy.manager.alerts.deploys import deploy_issues
@@ -18,6 +18,7 @@ from swarmpy.manager.alerts.mesh import mesh_issues
 from swarmpy.manager.alerts.missing_data import for_missing_data, waits_for_missing_data
 from swarmpy.manager.alerts.operations import operation_issues
 from swarmpy.manager.alerts.outages import (
+    OUTAGE_CONDITIONS,
     find_awaited_node,
     only_eligible_nodes,
     services_on,
@@ -38,6 +39,7 @@ from swarmpy.manager.volumes.location import claims_by, data_left_behind
 from swarmpy.model.failures import is_crash, recent_failures
 from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.helper_services import is_helper
+from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.reboot import RebootStep
@@ -60,6 +62,7 @@ STATS_GRACE_S: Final = 90.0
 FORGOTTEN_UPDATE_S: Final = 3600.0
 """How long an update may wait for the user to promote or resume it before that is an issue."""
 
+_UNKNOWN_WHILE_AWAY: Final = (Condition.MANAGER_UNREACHABLE, *shortages.CONDITIONS, *programs.CONDITIONS)
 _ROLLING_BACK: Final = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
 
 
@@ -70,8 +73,8 @@ class DetectedIssues:
     `undecided` has the keys of conditions that are neither an issue nor known to be over, such as the disk usage of a
     node that has not reported yet. An alert neither starts nor ends on them.
 
-    `outages` has the services that each down node affects, by node id. `awaited_nodes` has, by the key of a service's
-    issue, the node whose absence causes it.
+    `outages` has the services that each node affects, by node id, if it is down or cannot use a program.
+    `awaited_nodes` has, by the key of a service's issue, the node that causes it.
     """
 
     issues: list[ClusterIssue] = field(default_factory=list)
@@ -133,7 +136,8 @@ def find_issues(
     if any(service.spec.routes for service in view.all(SERVICES)):
         for node in view.all(NODES):
             problems = (route_problems or {}).get(node.id)
-            if problems or (has_edge and serves_routes(node, settings)):
+            is_expected = problems or (has_edge and serves_routes(node, settings))
+            if is_expected and not programs.has_fault(node, ProgramUse.ROUTES):
                 _record(findings, "node", node, _check_serving_node(node, problems))
     for service in view.all(SERVICES):
         if is_helper(service.name):  # its failure is that of its service's update or restore
@@ -185,17 +189,17 @@ def _with_stack(view: StoreView, issue: ClusterIssue) -> ClusterIssue:
 
 
 def _record_outages(findings: DetectedIssues, view: StoreView, down: Mapping[str, Node]) -> None:
-    """Name the affected services in the issue of each down node. It is as severe as the issues that it causes."""
+    """Name the affected services in the issue of each failed node. It is as severe as the issues that it causes."""
     caused: dict[str, list[ClusterIssue]] = {}
     for issue in findings.issues:
         if (awaited := findings.awaited_nodes.get(issue.key)) is not None:
             caused.setdefault(awaited.id, []).append(issue)
     for index, issue in enumerate(findings.issues):
-        if issue.condition != Condition.NODE_DOWN:
+        if issue.condition not in OUTAGE_CONDITIONS:
             continue
         effects = caused.get(issue.object_id, [])
         waiting = filter(None, (view.get(SERVICES, one.object_id) for one in effects))
-        services = [*services_on(view, down[issue.object_id]), *waiting]
+        services = [*(services_on(view, down[issue.object_id]) if issue.object_id in down else ()), *waiting]
         severity = Severity.CRITICAL if any(one.severity == Severity.CRITICAL for one in effects) else issue.severity
         findings.outages[issue.object_id] = services
         findings.issues[index] = with_services(replace(issue, severity=str(severity)), services)
@@ -245,10 +249,10 @@ def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: fl
             summary, found = "holds up the reboots", advice.for_stuck_reboot(view, node, reboot)
             yield _IssueDetails(Condition.REBOOT_STUCK, Severity.WARNING, summary, found, reboot.since)
         elif node.is_away_for_reboot and not is_overdue:
-            yield from (Condition.NODE_DOWN, Condition.MANAGER_UNREACHABLE, *shortages.CONDITIONS)
+            yield from (Condition.NODE_DOWN, *_UNKNOWN_WHILE_AWAY)
             return
     if node.state is NodeState.DOWN:
-        yield from (Condition.MANAGER_UNREACHABLE, *shortages.CONDITIONS)
+        yield from _UNKNOWN_WHILE_AWAY
         if node.boot_id or not 0 <= now - node.created_at < JOIN_GRACE_S:
             is_spare = node.spec.availability is Availability.DRAIN and node.manager is None
             severity = Severity.WARNING if is_spare else Severity.CRITICAL
@@ -272,6 +276,7 @@ def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: fl
     if node.description.ufw_problem and (cluster := find_cluster(view)) and cluster.spec.firewall:
         summary = "does not have the swarm's firewall in force"
         yield _IssueDetails(Condition.FIREWALL_NOT_IN_FORCE, Severity.WARNING, summary, advice.for_ufw(node))
+    yield from (_IssueDetails(*details) for details in programs.find_program_issues(view, node))
     if node.unserved_ports:
         summary = "cannot serve a published port"
         yield _IssueDetails(Condition.PORT_UNSERVED, Severity.WARNING, summary, advice.for_unserved_ports(node))
@@ -348,6 +353,8 @@ def _explain_stuck(
     view: StoreView, service: Service, task: Task, found: advice.IssueAdvice, now: float
 ) -> tuple[advice.IssueAdvice, Node | None]:
     """Return the advice for a stuck task, which names the node that it waits for, and that node."""
+    if (repair := programs.find_awaited_repair(view, service, task)) is not None:
+        return repair[1], repair[0]
     awaited = find_awaited_node(view, service, task)
     if awaited is not None and not task.node_id:
         found = advice.for_awaited_node(view, service, task, found, awaited, only_eligible_nodes(view, service))
@@ -360,7 +367,7 @@ def _mind_data(
     """Return the advice for a stuck task, changed if following it could start the task without its data."""
     own = view.get(NODES, task.node_id)
     is_placed = own is not None and own.state is not NodeState.DOWN and (task.is_wanted or not task.desired_reason)
-    if is_placed or (task.state is TaskState.NEW and task.is_wanted):
+    if is_placed or task.has_program_fault or (task.state is TaskState.NEW and task.is_wanted):
         return found
     affinity = placement_affinity(view, task)
     claim = next((one for one in (*affinity.binding, *affinity.latest) if one in affinity.reported), None)

@@ -7,9 +7,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.manager.alerts.programs import has_fault
 from swarmpy.manager.policy.remedies import CANCEL_CONVERSION
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.mesh import MeshDriver, NodeMesh
 from swarmpy.model.node import Node
@@ -45,7 +47,7 @@ def _node_issues(node: Node, mesh: NodeMesh, now_s: float) -> Iterator[ClusterIs
         cause, fix = f"its switch {mesh.turn.message}", f"fix what it waits for, and it continues; {_FOLLOW}"
         issue = _stuck_conversion(node, "holds up the conversion to the mesh", cause, fix)
         yield replace(issue, since=mesh.turn.since)
-    if node.state is NodeState.DOWN:
+    if node.state is NodeState.DOWN or (node.is_on_mesh and has_fault(node, ProgramUse.MESH)):
         return
     fix = f"fix that on {node.name}, which then continues by itself"
     if node.is_off_mesh and (node.mesh_problem or now_s - node.updated_at >= JOIN_GRACE_S):

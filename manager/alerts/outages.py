@@ -11,7 +11,7 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.model.helper_services import is_helper
-from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, TaskState
@@ -19,6 +19,8 @@ from swarmpy.model.task import Task
 from swarmpy.model.wishes import explain_placement_mismatch
 
 MAX_AFFECTED_SERVICES: Final = 500
+OUTAGE_CONDITIONS: Final = (Condition.NODE_DOWN, Condition.PROGRAM_UNUSABLE)
+"""The issues of a node that name the affected services. Their alerts replace those of the services."""
 
 
 def services_on(view: StoreView, node: Node) -> list[Service]:
@@ -28,7 +30,7 @@ def services_on(view: StoreView, node: Node) -> list[Service]:
 
 
 def with_services(issue: ClusterIssue, services: Collection[Service]) -> ClusterIssue:
-    """Return a down node's issue with the names of the affected services."""
+    """Return a node's issue with the names of the affected services."""
     return replace(issue, services=tuple(sorted({service.name for service in services})[:MAX_AFFECTED_SERVICES]))
 
 

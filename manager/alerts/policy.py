@@ -34,6 +34,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.USER_PORT_FAILED: 60.0,
     Condition.FIREWALL_BLOCKS_TASK_TRAFFIC: 60.0,
     Condition.FIREWALL_NOT_IN_FORCE: 60.0,
+    Condition.PROGRAM_UNUSABLE: 30.0,  # longer than a package takes to be replaced
     Condition.PEERS_UNREACHABLE: 30.0,
     Condition.MTU_BLACK_HOLE: 30.0,
     Condition.CONTROL_LOOP_FAILED: 0.0,

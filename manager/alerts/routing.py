@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import DetectedIssues
-from swarmpy.manager.alerts.outages import with_services
+from swarmpy.manager.alerts.outages import OUTAGE_CONDITIONS, with_services
 from swarmpy.manager.store.tables import ALERT_MUTES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts import Alert, AlertReceiver, MuteKind, mute_id
@@ -55,14 +55,15 @@ def _limit_to(receiver: AlertReceiver, issue: ClusterIssue, findings: DetectedIs
     """Return an issue as far as it concerns a receiver, or None if it does not."""
     if receiver.severities and issue.severity not in receiver.severities:
         return None
-    if issue.condition == Condition.NODE_DOWN:
+    if issue.condition in OUTAGE_CONDITIONS:
         services = [service for service in findings.outages[issue.object_id] if receiver.covers(service.stack)]
         return with_services(issue, services) if services or not receiver.stacks else None
     return issue if not receiver.stacks or (issue.kind == "service" and receiver.covers(issue.stack)) else None
 
 
 def _is_covered(issue: ClusterIssue, awaited: Node | None, told: Mapping[str, ClusterIssue]) -> bool:
-    outage = None if awaited is None else told.get(issue_key(Condition.NODE_DOWN, awaited.id))
-    return (
-        outage is not None and issue.name in outage.services and outage.severity in (Severity.CRITICAL, issue.severity)
+    keys = () if awaited is None else (issue_key(condition, awaited.id) for condition in OUTAGE_CONDITIONS)
+    outages = (told[key] for key in keys if key in told)
+    return any(
+        issue.name in outage.services and outage.severity in (Severity.CRITICAL, issue.severity) for outage in outages
     )

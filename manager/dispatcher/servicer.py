@@ -286,6 +286,7 @@ def _register_node(
             firewall_problems=description.firewall_problems if level >= features.FIREWALL_PROBLEMS else (),
             mesh=checked_report(description.mesh) if level >= features.MESH else None,
             firewall=description.firewall if level >= features.MANAGED_FIREWALLS else None,
+            program_faults=description.program_faults if level >= features.PROGRAM_FAULTS else (),
         )
         registered = msgspec.structs.replace(
             node,

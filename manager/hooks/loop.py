@@ -50,6 +50,7 @@ class HookRunner:
         self._read_last_lines = read_last_lines
         self._grace_ends_s = clock.monotonic() + TAKEOVER_GRACE_S
         self._leader_since = clock.now()
+        self._awaited_repair_at: dict[str, float] = {}  # when a hook last waited for a node's program, by job ID
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
@@ -101,7 +102,14 @@ class HookRunner:
             return None
         job, tasks = view.get(SERVICES, run.job_id), view.find(TASKS, "service_id", run.job_id)
         may_time_out = run.started_at >= self._leader_since or self._clock.monotonic() >= self._grace_ends_s
-        return jobs.ended_run(run, job, tasks, self._clock.now(), may_time_out=may_time_out)
+        now = self._clock.now()
+        if any(task.is_wanted and task.has_program_fault for task in tasks):
+            self._awaited_repair_at[run.job_id] = now
+        may_time_out &= now >= self._awaited_repair_at.get(run.job_id, 0.0) + run.timeout_s
+        ended = jobs.ended_run(run, job, tasks, now, may_time_out=may_time_out)
+        if ended is not None:
+            self._awaited_repair_at.pop(run.job_id, None)
+        return ended
 
 
 def _is_active(service: Service) -> bool:

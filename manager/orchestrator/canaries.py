@@ -25,7 +25,10 @@ from swarmpy.model.verdict import VerdictState
 
 @dataclass(frozen=True, slots=True)
 class _Unready:
-    """A canary that is not ready. Its deadline runs from `since`, when this leader first saw that, plus `grace_s`."""
+    """A canary that is not ready. Its deadline runs from `since`, when this leader first saw that, plus `grace_s`.
+
+    `since` is infinite while the canary waits for the repair of a node's program.
+    """
 
     task: Task | None
     since: float
@@ -63,9 +66,12 @@ class CanarySlots:
         finding = judge_symptom(context, task)
         if (crashed := _first_crash(context.service, canaries)) is not None or finding.state is VerdictState.BAD:
             self._crashed[place] = crashed or task
-        if not context.proof.is_working(task) or context.is_on_down_node(task):
+        if context.awaits_repair(task):
+            self._unready[place] = _Unready(task, math.inf)
+        elif not context.proof.is_working(task) or context.is_on_down_node(task):
             is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
             since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
+            since = context.now if since == math.inf else since
             self._unready[place] = _Unready(task, since, prepare_grace_s(context.service, task))
         elif context.now < (trusted_at := context.trusted_at(task)):
             self._unready[place] = _Unready(task, trusted_at)
@@ -114,7 +120,8 @@ class CanarySlots:
 def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
     """Return the first canary that exited since the release was last updated or resumed, however long it had run."""
     revision = max(service.spec_revision, service.retry_revision)
-    return next((task for task in canaries if exited_on_its_own(task) and task.version >= revision), None)
+    exited = (task for task in canaries if exited_on_its_own(task) and not task.has_program_fault)
+    return next((task for task in exited if task.version >= revision), None)
 
 
 def _with_detail(text: str, detail: str) -> str:

@@ -15,6 +15,9 @@ crashes 25 s after each start:
      10   good      it has outlasted the monitor period
      25   pending   it has crashed, so its successor must stay up for longer (`proof.py`)
      75   bad       the third crash, and they have lasted for `STEADY_S`
+
+A task that a node cannot start, because one of the node's programs is missing or broken, says nothing about the
+version. Its slot stays pending, without a deadline, until the node is repaired (`ServiceContext.awaits_repair`).
 """
 
 from __future__ import annotations
@@ -147,7 +150,7 @@ def find_failing_job_task(service: Service, tasks: Iterable[Task], since: float,
     started = (task for task in tasks if task.iteration == service.iteration and task.state >= TaskState.STARTING)
     latest = {task.place: task for task in sorted(started, key=creation_order)}
     failed = (task for task in latest.values() if task.state in (TaskState.FAILED, TaskState.REJECTED))
-    return next((task for task in failed if task.restarts >= MIN_LOOP_RESTARTS), None)
+    return next((task for task in failed if task.restarts >= MIN_LOOP_RESTARTS and not task.has_program_fault), None)
 
 
 def failed_update(service: Service, status: UpdateStatus, reason: Reason, now: float) -> VersionVerdict:
@@ -195,6 +198,9 @@ def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
         return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, f"{text}; {_advice(service)}")
     if last is not None and has_finished_a_batch(service, last):
         return _GOOD
+    if context.awaits_repair(head):
+        context.symptoms.clear(head.place)
+        return _PENDING
     if wanted and head.is_endpoint and not head.is_initializing and not context.is_on_down_node(head):
         if _lacks_listener(context, head):
             return _judge_listener(context, head)
@@ -300,7 +306,7 @@ def find_update_failure(context: ServiceContext, tasks: Iterable[Task]) -> Findi
     for task in tasks:
         if task.is_wanted:
             finding = finding if finding.state is VerdictState.GOOD else judge_symptom(context, task)
-        elif not exited_on_its_own(task) or _is_finished(service, task):
+        elif not exited_on_its_own(task) or _is_finished(service, task) or task.has_program_fault:
             continue
         elif context.proof.is_lenient and has_finished_a_batch(service, task):
             finding = Finding(VerdictState.GOOD, task=task)

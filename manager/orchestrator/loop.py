@@ -201,7 +201,7 @@ class Orchestrator:
         verdict = judge_version(context, findings)
         if findings is not None and verdict is not None and not verdict.is_proven:
             queue.judging.add(service.id)
-        queue.timers.set((service.id, VERDICT), due_at if due_at < math.inf else None)
+        queue.timers.set((service.id, VERDICT), due_at)
         return None if verdict == service.verdict else verdict
 
     def _member_guard(self, context: ServiceContext) -> MemberGuard | None:

@@ -44,6 +44,9 @@ class SlotUpdatePhase(enum.Enum):
 class SlotUpdateStatus:
     """A slot's update phase, the task responsible for it, and when it began (wall clock; 0 if unknown).
 
+    `since` is infinite while the slot waits for the repair of a node's program, so that it has no deadline. Unlike a
+    WAITING slot, it counts toward the parallelism: otherwise the repair would replace all old tasks at once.
+
     `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready, and `is_kept` for the one whose
     task waits for the proof. `proves_at` is set while the task of an unproven version works; see `proof.py`.
     `needs_space` is set if the slot waits for the tasks of other slots to free a full disk. `reason` is that of a
@@ -110,6 +113,8 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
             return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.ready_since, proves_at=proves_at)
         since = max(context.trusted_at(head), proves_at)
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, proves_at=proves_at)
+    if context.awaits_repair(head):
+        return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, math.inf, head.readiness_problem)
     if not wanted_tasks and head is not finding.task:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.status_at)
     if before and _was_lost_while_serving(context, before[-1]) and context.proof.prolongs_outage(head):

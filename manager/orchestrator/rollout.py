@@ -48,7 +48,7 @@ class RollingUpdateSlots:
         """Return when a slot entered its phase, but no earlier than when this leader began tracking the update.
 
         Earlier time may have been an outage, during which no progress was possible. Nor does time count that the slot
-        has spent waiting for a node or for another member.
+        has spent waiting for a node, for its repair or for another member.
         """
         return max(self._statuses[place].since, self._started_at, self._waited_until.get(place, 0.0))
 
@@ -68,7 +68,7 @@ class RollingUpdateSlots:
         before = self._statuses.pop(place, None)
         if before is not None:
             self._slots[before.phase].discard(place)
-            if before.phase is SlotUpdatePhase.WAITING:
+            if before.phase is SlotUpdatePhase.WAITING or before.since == math.inf:
                 self.mark_waiting(place, now)
         if status is None or not status.proves_at:
             self._working_since.pop(place, None)

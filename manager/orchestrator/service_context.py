@@ -24,7 +24,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_canary, is_update_open, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
-from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
+from swarmpy.model.required_capabilities import blocking_faults, explain_missing_capabilities, needed_capabilities
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.spec import Placement, TaskSpec
 from swarmpy.model.states import Availability, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
@@ -225,6 +225,7 @@ class ServiceContext:
             and _accepts_tasks(node)
             and explain_placement_mismatch(spec.placement, node) is None
             and not explain_missing_capabilities(needed, node.description.capabilities)
+            and not blocking_faults(node.description.program_faults, spec)
             for node in self.nodes()
         )
 
@@ -380,6 +381,20 @@ class ServiceContext:
         """Return whether the task's status may be stale. It stays on such a node if no other can take it."""
         node = self.node(task.node_id) if task.node_id else None
         return node is not None and node.state is NodeState.DOWN
+
+    def needs_repair(self, node_id: str) -> bool:
+        """Return whether a node cannot start this service's new tasks, because a program is missing or broken."""
+        node = self.node(node_id) if node_id else None
+        faults = () if node is None or node.state is NodeState.DOWN else node.description.program_faults
+        return bool(faults and blocking_faults(faults, self._template_for_new_tasks(0)))
+
+    def awaits_repair(self, task: Task) -> bool:
+        """Return whether a node's program keeps a task from becoming ready. Its deadlines do not run meanwhile.
+
+        That includes a task that has started, since its health check may need the program too.
+        """
+        is_starting = task.is_wanted and not task.ready
+        return task.has_program_fault or (is_starting and self.needs_repair(task.node_id))
 
     def trusted_at(self, task: Task) -> float:
         """Return the wall-clock time from which a ready task is trusted enough to stop its predecessors."""

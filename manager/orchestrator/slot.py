@@ -149,7 +149,8 @@ def _lacks_capacity_for_both(context: ServiceContext, wanted_tasks: Sequence[Tas
     *older, head = wanted_tasks
     is_pending = not head.node_id and head.desired_state is TaskState.RUNNING
     is_update = all(task.occupies_node and _is_replaced_in_place(context, task) for task in older)
-    return is_pending and is_update and is_blocked_by_predecessor(head, was_offered=False)
+    frees_capacity = not any(context.needs_repair(task.node_id) for task in older)
+    return is_pending and is_update and frees_capacity and is_blocked_by_predecessor(head, was_offered=False)
 
 
 def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: SlotPlan) -> list[Task]:
@@ -219,6 +220,8 @@ def _is_replaced_in_place(context: ServiceContext, task: Task) -> bool:
 
 def _must_make_way(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether the successor can get no further until the task has stopped."""
+    if context.needs_repair(head.node_id or task.node_id):  # the successor could not start there
+        return False
     return _is_blocked_by(context, head, task) or (
         _must_stop_first(context, [task], head) and _can_take_over(context, task, head)
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 from collections import defaultdict
 from typing import Final
 
@@ -170,7 +171,9 @@ def affects_tasks(before: Node | None, after: Node | None) -> bool:
         return True
     liveness_changed = (before.state is NodeState.DOWN) is not (after.state is NodeState.DOWN)
     cordon_changed = before.is_cordoned is not after.is_cordoned
-    return liveness_changed or cordon_changed or before.spec.availability is not after.spec.availability
+    faults_changed = before.description.program_faults != after.description.program_faults
+    availability_changed = before.spec.availability is not after.spec.availability
+    return liveness_changed or cordon_changed or faults_changed or availability_changed
 
 
 def may_accept_tasks(before: Node | None, after: Node | None) -> bool:
@@ -188,8 +191,8 @@ class ReconcileTimers:
         self._at: dict[SlotKey, float] = {}
 
     def set(self, key: SlotKey, at: float | None) -> None:
-        """Set the timer of `key` to `at`, or cancel it if `at` is None."""
-        if at is None:
+        """Set the timer of `key` to `at`, or cancel it if `at` is None or infinite."""
+        if at is None or at == math.inf:
             self._at.pop(key, None)
         elif self._at.get(key) != at:
             self._at[key] = at

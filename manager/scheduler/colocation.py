@@ -16,6 +16,7 @@ from swarmpy.manager.scheduler.filters import (
     STATIC_FILTERS,
     NodeRequirements,
     check_capabilities,
+    check_programs,
     check_ready,
     rejection_reason,
 )
@@ -136,7 +137,7 @@ class GroupPlacer:
         # A hook waits for capacity in any case: a migration of an empty volume must not succeed.
         filters = STATIC_FILTERS if is_hook_job(self._requirements.version.name) else self._requirements.filters
         for node_id, info in alone.items():
-            passing = (check_ready, check_capabilities) if reports_shutdown(info.node) else (check_ready,)
+            passing = (check_ready, check_programs, *([check_capabilities] if reports_shutdown(info.node) else []))
             if not any(test(self._requirements, info) for test in filters if test not in passing):
                 return self._node_set.nodes[node_id]
         return None

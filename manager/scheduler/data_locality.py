@@ -57,6 +57,10 @@ def place_near_data(
             if not is_in_use and not (obstacle := nodes.try_to_assign(task, node_id)):
                 chosen[task.id] = node_id
                 break
+            if obstacle is not None and Reason.PROGRAM_FAULT in obstacle.causes:  # the node is up, with intact data
+                detail = f"{obstacle}, which `swarmpy alert issues` describes"
+                waiting[_waiting_reason(claims[0], detail, obstacle.causes)].append(task.id)
+                break
             if is_in_use or nodes.will_have_capacity(task, node_id):
                 waiting[_waiting_reason(claims[0], "other tasks there are stopping")].append(task.id)
                 break

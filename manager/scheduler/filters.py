@@ -13,7 +13,7 @@ from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.scheduler.nodes import NodeInfo, TaskFootprint, task_footprint
 from swarmpy.model.constraints import SERVICE, Constraint, matches, parse, spread_key
 from swarmpy.model.node import Node
-from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
+from swarmpy.model.required_capabilities import blocking_faults, explain_missing_capabilities, needed_capabilities
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import NO_RESOURCES
 from swarmpy.model.states import Availability, NodeState
@@ -118,6 +118,13 @@ def check_platform(requirements: NodeRequirements, info: NodeInfo) -> PendingRea
     return _PLATFORM
 
 
+def check_programs(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:
+    faults = info.node.description.program_faults
+    if not faults or not (blocking := blocking_faults(faults, requirements.version.task)):
+        return None
+    return PendingReason(f"{blocking[0].program} needs a repair", (Reason.PROGRAM_FAULT,))
+
+
 def check_resources(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:
     """Check only the resources that the task reserves; a shrunken node may briefly have negative free capacity."""
     reserved = requirements.need.reservations
@@ -158,7 +165,14 @@ def check_service_affinity(requirements: NodeRequirements, info: NodeInfo) -> Pe
 
 
 # In reporting order. Placing a task can change only the results of the `DYNAMIC_FILTERS` filters.
-STATIC_FILTERS: tuple[Filter, ...] = (check_ready, check_capabilities, check_constraints, check_platform)
+# `check_programs` follows the placement's filters, so that a task waits only for the repair of a node that suits it.
+STATIC_FILTERS: tuple[Filter, ...] = (
+    check_ready,
+    check_capabilities,
+    check_constraints,
+    check_platform,
+    check_programs,
+)
 DYNAMIC_FILTERS: tuple[Filter, ...] = (check_resources, check_host_ports, check_max_replicas, check_service_affinity)
 
 

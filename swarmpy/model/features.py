@@ -253,6 +253,9 @@ UPDATE_BACKUPS: Final = 10
 ADOPTIONS: Final = 10
 """Minimum feature level for adopting Compose projects, and for the guards of a first deploy."""
 
+PROGRAM_FAULTS: Final = 11
+"""Minimum feature level for recording the programs that are missing or broken on a node."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -1,8 +1,11 @@
-"""What a node requires of its host's programs. The installer and the node check the same table."""
+"""The host's programs: the versions that the installer and the node require, and the faults that a node reports."""
 
+import enum
+from collections.abc import Sequence
 from types import MappingProxyType
 from typing import Final
 
+from swarmpy.model.base import Model
 from swarmpy.model.version_order import version_key
 
 MIN_VERSIONS: Final = MappingProxyType(
@@ -15,6 +18,56 @@ MIN_VERSIONS: Final = MappingProxyType(
     }
 )
 _HAPROXY_FEATURES: Final = MappingProxyType({"+LUA": "Lua", "+OPENSSL": "OpenSSL"})
+
+
+class ProgramUse(enum.StrEnum):
+    """What a node needs a program for. The values are stored, so they must never be renamed.
+
+    An OCI runtime that a task names has the use `runtime:NAME`, and the node's default runtime has `DEFAULT_RUNTIME`.
+    `BOOT` is the next start of containerd, which keeps working without its file until then.
+    """
+
+    BOOT = "boot"
+    CONTAINERS = "containers"
+    DEFAULT_RUNTIME = "runtime:"
+    INIT = "init"
+    ROUTES = "routes"
+    MESH = "mesh"
+    TRANSFERS = "transfers"
+    BACKUPS = "backups"
+
+
+CONTAINERD_USES: Final = frozenset({ProgramUse.BOOT, ProgramUse.CONTAINERS, ProgramUse.DEFAULT_RUNTIME})
+"""The uses of containerd, its shim and the default runtime, which every node with containers needs."""
+
+
+class ProgramFault(Model, frozen=True):
+    """A program that is missing or broken on a node.
+
+    Attributes:
+        problem: completes a sentence that starts with the program's name, such as `is missing`.
+        uses: the `ProgramUse` values that fail. There are none if nothing fails yet, as before a restart.
+        package: the package whose installation repairs it, if any.
+        action: what else the repair takes, or what it takes instead.
+    """
+
+    program: str
+    problem: str
+    uses: tuple[str, ...] = ()
+    package: str = ""
+    action: str = ""
+
+
+def describe_faults(faults: Sequence[ProgramFault]) -> str:
+    return "; ".join(f"{fault.program} {fault.problem}" for fault in faults)
+
+
+def describe_repair(faults: Sequence[ProgramFault]) -> str:
+    """Return what to do as root on the node, with one command for all packages."""
+    steps = [fault.action for fault in faults if fault.action]
+    if packages := dict.fromkeys(fault.package for fault in faults if fault.package):
+        steps.append(f"run `apt-get install --reinstall {' '.join(packages)}`")
+    return ", and ".join(dict.fromkeys(steps))
 
 
 def is_supported(program: str, version: str) -> bool:

@@ -50,6 +50,8 @@ class Condition(enum.StrEnum):
     USER_PORT_FAILED = "user_port_failed"
     FIREWALL_BLOCKS_TASK_TRAFFIC = "firewall_blocks_task_traffic"
     FIREWALL_NOT_IN_FORCE = "firewall_not_in_force"
+    PROGRAM_UNUSABLE = "program_unusable"
+    PROGRAM_NEEDS_ATTENTION = "program_needs_attention"
     PEERS_UNREACHABLE = "peers_unreachable"
     MTU_BLACK_HOLE = "mtu_black_hole"
     CONTROL_LOOP_FAILED = "control_loop_failed"
@@ -91,8 +93,8 @@ class ClusterIssue(Model, frozen=True):
 
     `key` identifies the issue for as long as it lasts. `kind` is the type of the object: `node`, `service`, `token`,
     `target` for a backup target, `zone`, or `operation` for one that concerns the whole cluster. `object_id` and `name`
-    are the object's, and `stack` is a service's. `services` names those that a down node affects. `since` is the Unix
-    time at which the issue began, or 0 if unknown. Until the Unix time `muted_until`, it causes no alert.
+    are the object's, and `stack` is a service's. `services` names those that a node's issue affects. `since` is the
+    Unix time at which the issue began, or 0 if unknown. Until the Unix time `muted_until`, it causes no alert.
 
     `summary`, `cause` and `fix` are plain text. `cause` may quote a task's output. `fix` puts commands in backticks.
     `remedies` has those commands that end the issue, as data, with the best first. It is empty if only a change outside

@@ -10,6 +10,7 @@ from swarmpy.addresses import is_ip_address, is_private_address
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.firewall import FirewallReport
+from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.mesh import MeshReport, NodeMesh
 from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.spec import NO_RESOURCES, Resources
@@ -115,7 +116,8 @@ class NodeDescription(Model, frozen=True):
     unresponsive. `subnets` (CIDR) are the host's routed subnets, which cluster networks avoid. `firewall_problems` has
     a message, with its fix, for each firewall on the host that blocks task traffic. `image_port` is where the node
     serves swarm images to other nodes, on its data address; 0 if it cannot. `firewall` is set once the node has
-    checked its ufw, in a swarm that manages its firewalls.
+    checked its ufw, in a swarm that manages its firewalls. `program_faults` has the host's programs that are missing or
+    broken, whether or not the swarm uses them.
     """
 
     hostname: str = ""
@@ -131,6 +133,7 @@ class NodeDescription(Model, frozen=True):
     image_port: int = 0
     mesh: MeshReport | None = None
     firewall: FirewallReport | None = None
+    program_faults: tuple[ProgramFault, ...] = ()
 
     @property
     def ufw_problem(self) -> str:

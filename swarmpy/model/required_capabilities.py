@@ -1,4 +1,4 @@
-"""The node capabilities that a task requires, and the messages for missing ones."""
+"""The node capabilities and programs that a task requires, and the messages for missing capabilities."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.model.logs.log_options import needs_newer_release
 from swarmpy.model.network import HOST, PREDEFINED, NetworkSpec
 from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability
@@ -67,6 +68,23 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
         needed.append(f"{RUNTIME_PREFIX}{task.container.isolation.runtime}")
     needed += sorted({f"{VOLUME_DRIVER_PREFIX}{mount.driver}" for mount in task.container.mounts if mount.driver})
     return tuple(needed)
+
+
+def program_uses(task: TaskSpec) -> tuple[str, ...]:
+    """Return the uses of the node's programs on which the start of a task depends."""
+    if task.runtime is Runtime.PROCESS:
+        return ()
+    return (ProgramUse.CONTAINERS, runtime_use(task), *([ProgramUse.INIT] if task.container.init else []))
+
+
+def runtime_use(task: TaskSpec) -> str:
+    """Return the use of the OCI runtime that starts a container and the commands in it."""
+    return f"{RUNTIME_PREFIX}{task.container.isolation.runtime}"
+
+
+def blocking_faults(faults: Iterable[ProgramFault], task: TaskSpec) -> list[ProgramFault]:
+    """Return those of a node's faults that keep it from starting a task."""
+    return [fault for fault in faults if any(use in fault.uses for use in program_uses(task))]
 
 
 def needed_permissions(isolation: Isolation) -> tuple[str, ...]:

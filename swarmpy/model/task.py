@@ -248,6 +248,13 @@ class Task(Model, frozen=True):
         return self.state is TaskState.REJECTED and bool(self.not_ready_reason)
 
     @property
+    def has_program_fault(self) -> bool:
+        """Whether the task did not start, or has no node, because a node's program is missing or broken."""
+        return self.status_reason == Reason.PROGRAM_FAULT or (
+            not self.node_id and Reason.PROGRAM_FAULT in self.pending_causes
+        )
+
+    @property
     def is_endpoint(self) -> bool:
         """Whether the task may receive connections."""
         return self.ready and self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING

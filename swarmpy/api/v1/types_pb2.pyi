@@ -3544,6 +3544,7 @@ class NodeDescription(_message.Message):
     IMAGE_PORT_FIELD_NUMBER: _builtins.int
     MESH_FIELD_NUMBER: _builtins.int
     FIREWALL_FIELD_NUMBER: _builtins.int
+    PROGRAM_FAULTS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     engine_version: _builtins.str
     container_runtime: _builtins.str
@@ -3571,6 +3572,8 @@ class NodeDescription(_message.Message):
     def mesh(self) -> Global___MeshReport: ...
     @_builtins.property
     def firewall(self) -> Global___FirewallReport: ...
+    @_builtins.property
+    def program_faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProgramFault]: ...
     def __init__(
         self,
         *,
@@ -3587,14 +3590,49 @@ class NodeDescription(_message.Message):
         image_port: _builtins.int = ...,
         mesh: Global___MeshReport | None = ...,
         firewall: Global___FirewallReport | None = ...,
+        program_faults: _abc.Iterable[Global___ProgramFault] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["firewall", b"firewall", "mesh", b"mesh", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall", b"firewall", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "image_port", b"image_port", "mesh", b"mesh", "platform", b"platform", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall", b"firewall", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "image_port", b"image_port", "mesh", b"mesh", "platform", b"platform", "program_faults", b"program_faults", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeDescription: _TypeAlias = NodeDescription  # noqa: Y015
+
+@_typing.final
+class ProgramFault(_message.Message):
+    """Described in swarmpy.model.host_programs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROGRAM_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    USES_FIELD_NUMBER: _builtins.int
+    PACKAGE_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    program: _builtins.str
+    problem: _builtins.str
+    package: _builtins.str
+    action: _builtins.str
+    @_builtins.property
+    def uses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        program: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        uses: _abc.Iterable[_builtins.str] | None = ...,
+        package: _builtins.str = ...,
+        action: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "package", b"package", "problem", b"problem", "program", b"program", "uses", b"uses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProgramFault: _TypeAlias = ProgramFault  # noqa: Y015
 
 @_typing.final
 class FirewallSettings(_message.Message):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy import units
 from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.mesh import MeshReport, NodeMesh
 from swarmpy.model.node import ManagerStatus, Node
 from swarmpy.model.states import enum_name
@@ -34,6 +35,8 @@ def _lines(node: Node, member: ConsensusMember | None) -> Iterator[str]:
     yield _line("State", node.status_text, 1)
     if node.message:
         yield _line("Message", node.message, 1)
+    if description.program_faults:
+        yield _line("Programs", describe_faults(description.program_faults), 1)
     yield _line("Availability", enum_name(node.spec.availability).title(), 1)
     if node.reboot_text:
         yield _line("Reboot", node.reboot_text.capitalize(), 1)

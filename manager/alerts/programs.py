@@ -1,0 +1,83 @@
+"""The issues of a node whose programs are missing, broken or waiting for a restart. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.policy.routes import edge_settings, meets_route_constraints
+from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SERVICES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.groups import placement_affinity
+from swarmpy.manager.volumes.location import claims_by
+from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault, ProgramUse, describe_faults, describe_repair
+from swarmpy.model.issues import Condition, Severity
+from swarmpy.model.node import Node
+from swarmpy.model.required_capabilities import blocking_faults, program_uses
+from swarmpy.model.service import Service
+from swarmpy.model.states import NodeState
+from swarmpy.model.task import Task
+from swarmpy.model.wishes import explain_placement_mismatch
+
+CONDITIONS: Final = (Condition.PROGRAM_UNUSABLE, Condition.PROGRAM_NEEDS_ATTENTION)
+
+
+def find_program_issues(view: StoreView, node: Node) -> Iterator[tuple[Condition, Severity, str, IssueAdvice]]:
+    """Yield one issue for the programs that the node needs and cannot use, and one for faults that stop nothing."""
+    faults = node.description.program_faults
+    uses = _uses_on(view, node) if faults else set()
+    if unusable := [fault for fault in faults if uses.intersection(fault.uses)]:
+        is_critical = any(CONTAINERD_USES.intersection(fault.uses) for fault in unusable)
+        severity = Severity.CRITICAL if is_critical else Severity.WARNING
+        yield Condition.PROGRAM_UNUSABLE, severity, f"cannot use {_names(unusable)}", _advice(node, unusable)
+    if harmless := [fault for fault in faults if not fault.uses]:
+        summary = f"needs attention for {_names(harmless)}"
+        yield Condition.PROGRAM_NEEDS_ATTENTION, Severity.WARNING, summary, _advice(node, harmless)
+
+
+def has_fault(node: Node, use: ProgramUse) -> bool:
+    """Return whether a program for this use is unusable. Its issue then replaces those of the consequences."""
+    return any(use in fault.uses for fault in node.description.program_faults)
+
+
+def find_awaited_repair(view: StoreView, service: Service, task: Task) -> tuple[Node, IssueAdvice] | None:
+    """Return the node whose repair would let a stuck task run, and the advice; None if the task has another problem."""
+    if task.node_id and (task.has_program_fault or (task.is_wanted and not task.ready)):
+        node_ids = [task.node_id]
+    elif task.has_program_fault:
+        node_ids = [*placement_affinity(view, task).node_ids, *sorted(node.id for node in view.all(NODES))]
+    else:
+        return None
+    for node in filter(None, (view.get(NODES, node_id) for node_id in node_ids)):
+        is_suitable = task.pinned_to in ("", node.id) and _may_run(service, node) and node.state is not NodeState.DOWN
+        if is_suitable and (faults := blocking_faults(node.description.program_faults, service.spec.task)):
+            cause = f"task {service.name}.{task.place} waits for node {node.name}, where {describe_faults(faults)}"
+            return node, IssueAdvice(cause, f"have an admin repair it: {_advice(node, faults).fix}")
+    return None
+
+
+def _uses_on(view: StoreView, node: Node) -> set[str]:
+    """Return what the swarm needs a node's programs for."""
+    services, has_data = view.all(SERVICES), bool(claims_by(view, "node_id", node.id))
+    has_routes = any(service.spec.routes for service in services)
+    is_used = {
+        ProgramUse.ROUTES: has_routes and meets_route_constraints(node, edge_settings(view)),
+        ProgramUse.MESH: node.mesh is not None,
+        ProgramUse.TRANSFERS: has_data,
+        ProgramUse.BACKUPS: bool(len(view.all(BACKUP_TARGETS))) and (has_data or node.manager is not None),
+    }
+    for_tasks = (use for service in services if _may_run(service, node) for use in program_uses(service.spec.task))
+    return {*CONTAINERD_USES, *for_tasks, *(use for use in is_used if is_used[use])}
+
+
+def _may_run(service: Service, node: Node) -> bool:
+    return explain_placement_mismatch(service.spec.task.placement, node) is None
+
+
+def _names(faults: Sequence[ProgramFault]) -> str:
+    return ", ".join(fault.program for fault in faults)
+
+
+def _advice(node: Node, faults: Sequence[ProgramFault]) -> IssueAdvice:
+    return IssueAdvice(describe_faults(faults), f"as root on {node.name}, {describe_repair(faults)}")
