@@ -6,7 +6,7 @@ import asyncio
 import os
 import random
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import replace
 from functools import cached_property, partial
 from ipaddress import IPv4Address
@@ -20,7 +20,8 @@ import structlog
 from swarmpy.addresses import parse_address
 from swarmpy.clock import Clock
 from swarmpy.daemon.cgroups import RECORD as CGROUPS_RECORD
-from swarmpy.daemon.haproxy import find_program as find_haproxy
+from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
+from swarmpy.daemon.needrestart import is_system_service
 from swarmpy.daemon.node_file import DOCKER_CONFIG_DIR, read_node_file
 from swarmpy.daemon.payloads import DIRECTORY as PAYLOADS
 from swarmpy.daemon.publish_drivers import AUTO, NFTABLES
@@ -29,6 +30,7 @@ from swarmpy.digest import hex_digest
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
 from swarmpy.files import write_atomic
+from swarmpy.linux import proc
 from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.node import RESOURCE_PREFIX, Capability, NodeDescription
 from swarmpy.model.states import Runtime
@@ -54,10 +56,8 @@ from swarmpy.worker.machine.permissions import read_permissions
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
 from swarmpy.worker.machine.reboot import MachineRebooter
 from swarmpy.worker.machine.resources import (
-    NO_HAPROXY,
     MachineInfo,
     detect_machine,
-    haproxy_problem,
     read_docker_resources,
 )
 from swarmpy.worker.manager_connection import ManagerConnection
@@ -65,6 +65,8 @@ from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 from swarmpy.worker.network.mesh.controller import MeshController
+from swarmpy.worker.programs.monitor import ProgramMonitor
+from swarmpy.worker.programs.table import node_programs
 from swarmpy.worker.reserve.guard import keep_reserve
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles, manager_fetcher
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
@@ -127,7 +129,8 @@ class TaskRuntime:
         self._containerd = read_containerd_instance(node_env.state_dir)
         self._node_file = read_node_file(node_env.state_dir)
         no_network = networking_unsupported_reason(node_env.data_addr)
-        self.machine = self._probe_machine(no_network)
+        self._machine = self._probe_machine(no_network)
+        self.programs = self._make_program_monitor()
         self.names = TaskDnsClient(node_env.state_dir / "run" / "dataplane.sock", clock=clock, rng=rng)
         self._publish_driver = read_publish_driver(node_env.state_dir)
         if no_network and self._publish_driver == NFTABLES:
@@ -152,6 +155,10 @@ class TaskRuntime:
         self.runner.operations.resources.set_available(self._resources)
         self.api = self._make_api(records)
 
+    @property
+    def machine(self) -> MachineInfo:
+        return self._machine.with_routes(self.programs.routes_problem)
+
     @cached_property
     def _resources(self) -> Mapping[str, int | tuple[str, ...]]:
         """The generic resources that services can reserve here: a count or a list of names for each kind."""
@@ -164,7 +171,6 @@ class TaskRuntime:
             containers=self._containerd.missing or no_network,
             networks=no_network,
             encryption=no_network or ("" if node_env.is_on_mesh else encryption_unsupported_reason()),
-            edge=haproxy_problem(haproxy) if (haproxy := find_haproxy(os.environ)) else NO_HAPROXY,
             generic={kind: len(one) if isinstance(one, tuple) else one for kind, one in self._resources.items()},
         )
         named = ((kind, names) for kind, names in self._resources.items() if isinstance(names, tuple))
@@ -172,12 +178,30 @@ class TaskRuntime:
         permissions = (*read_permissions(node_env.state_dir), *OciRuntimes(self._node_file).capabilities, *resources)
         return replace(found, permissions=permissions)
 
+    def _make_program_monitor(self) -> ProgramMonitor:
+        state_dir, has_containers = self._node_env.state_dir, Capability.CONTAINER in self._machine.capabilities
+        runtimes = OciRuntimes(self._node_file).binaries if has_containers else None
+
+        async def restart_containerd() -> None:
+            with closing(AsyncSupervisorClient(socket_path(state_dir))) as supervisor:
+                await supervisor.call("restart", process="containerd")
+
+        programs = node_programs(runtimes, has_own_containerd=self._containerd.private)
+        containerd = self._containerd if has_containers else None
+        return ProgramMonitor(programs, state_dir, containerd, restart_containerd, self._clock)
+
     async def describe(self) -> NodeDescription:
         """Return the node description that is reported to the managers."""
+        await self.programs.is_checked.wait()
         machine = replace(self.machine, hostname=self.hostname.value)
         if not self.mesh.is_capable:
             machine = replace(machine, capabilities=machine.capabilities - {Capability.MESH})
-        description = msgspec.structs.replace(machine.describe(), subnets=self.routed_subnets(), mesh=self.mesh.report)
+        description = msgspec.structs.replace(
+            machine.describe(),
+            subnets=self.routed_subnets(),
+            mesh=self.mesh.report,
+            program_faults=self.programs.faults,
+        )
         return description if self.api is None else await self.api.containers.extend_description(description)
 
     async def _follow_hostname(self) -> None:
@@ -205,6 +229,9 @@ class TaskRuntime:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.timers.run())
                 group.create_task(self._follow_hostname())
+                group.create_task(self.programs.run())
+                if is_system_service(proc.read(os.getpid(), "cgroup").decode(errors="replace")):
+                    group.create_task(self.programs.keep_packages())
                 group.create_task(self.runner.run())
                 group.create_task(self.mesh.run(None if self.networks is None else self.networks.set_mesh))
                 group.create_task(
@@ -323,6 +350,7 @@ class TaskRuntime:
                 file=self._node_file,
                 on_volume_change=partial(self._publish_volume_event, asyncio.get_running_loop()),
                 managers=self.connection,
+                programs=self.programs,
                 identity=self._identity,
             )
             executors[Runtime.CONTAINER] = self.containers.executor
@@ -342,9 +370,10 @@ class TaskRuntime:
         return (*self.runner.assignments.values(), *map(to_assignment, records))
 
     def problems(self) -> tuple[str, ...]:
-        """Return messages that describe known problems with task networking and container confinement."""
+        """Return messages that describe known problems with programs, task networking and confinement."""
         apparmor = "" if self.containers is None else self.containers.preparer.apparmor.problem
         return (
+            *self.programs.warnings(),
             *(() if self.networks is None else self.networks.problems),
             *filter(None, [apparmor, self.hostname.problem, self.mesh.problem]),
         )
@@ -478,7 +507,7 @@ class TaskRuntime:
 
     def facts(self) -> NodeInfoForTasks:
         """Return the current node details that are exposed to tasks."""
-        machine, name_server = self.machine, self._name_server() if self._name_server else ""
+        machine, name_server = self._machine, self._name_server() if self._name_server else ""
         node_id = identity.node_id if (identity := self._identity()) else ""
         return NodeInfoForTasks(node_id, self.hostname.value, machine.platform, self._node_env.data_addr, name_server)
 

@@ -5,10 +5,12 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import os
 import signal
 
+from swarmpy.daemon.programs import which
 from swarmpy.daemon.state import write_in_place
 from swarmpy.linux import oom_score, proc, syscalls
 from swarmpy.linux.epoll_loop import READ
@@ -49,6 +51,9 @@ class ChildProcess:
     `run_path` returns the path of a file in `run/`. `<name>.pid` identifies the running process for a later supervisor,
     and `<name>.error` holds its message if it exited with status 78. `stderr` is the path of a FIFO for its standard
     error; by default it inherits ours. `niceness` is set if this process has the permission.
+
+    A program without a path is looked up at each start. A running process is therefore left alone while its program is
+    missing or has moved, and one that cannot start is retried until its program is installed again.
     """
 
     def __init__(
@@ -156,9 +161,13 @@ class ChildProcess:
         self._should_run = True
         self._watch(pid, start_time, pidfd)
         log_line(f"swarmpyd: adopted {self.name}, pid {pid}", "info")
-        if argv != self._argv and not any_command:
+        if not any_command and not self._is_own_command(argv):
             self.restart()
         return True
+
+    def _is_own_command(self, recorded: list[str]) -> bool:
+        """Return whether a recorded command line, which has the program's path, is the current one."""
+        return bool(recorded) and self._argv in (recorded, [os.path.basename(recorded[0]), *recorded[1:]])
 
     def report(self) -> dict[str, object]:
         """Return this process's entry in the `status` response; `since` is a Unix timestamp."""
@@ -189,20 +198,21 @@ class ChildProcess:
         self._error = ""
         with contextlib.suppress(OSError):
             os.unlink(self._run_path(f"{self.name}.error"))
-        program = ProgramSpec(self._argv, self._environment, stderr=self._stderr)
-        program.oom_score_adj = oom_score.read(os.getpid()) or None
         try:
+            program = ProgramSpec(self._resolve_command(), self._environment, stderr=self._stderr)
+            program.oom_score_adj = oom_score.read(os.getpid()) or None
             forked = self._spawner.fork(program)
             try:
-                record = {"pid": forked.pid, "start_time": forked.start_time, "argv": self._argv}
+                record = {"pid": forked.pid, "start_time": forked.start_time, "argv": program.argv}
                 write_in_place(self._run_path(f"{self.name}.pid"), json.dumps(record).encode())
             except OSError:
                 forked.abandon()
                 raise
         except OSError as error:
             self._started_s = self._loop.monotonic()
-            self._last_exit = f"cannot start: {(error.strerror or str(error)).lower()}"
-            log_line(f"swarmpyd: {self.name}: {self._last_exit}", "error")
+            previous, self._last_exit = self._last_exit, f"cannot start: {(error.strerror or str(error)).lower()}"
+            if self._last_exit != previous:
+                log_line(f"swarmpyd: {self.name}: {self._last_exit}", "error")
             self._schedule_restart()
             return
         if self._niceness is not None:
@@ -212,6 +222,13 @@ class ChildProcess:
         self._forked = forked
         self._watch(forked.pid, forked.start_time, forked.pidfd)
         log_line(f"swarmpyd: started {self.name}, pid {forked.pid}", "info")
+
+    def _resolve_command(self) -> list[str]:
+        name, *arguments = self._argv
+        path = name if "/" in name else which(name, self._environment)
+        if not path:
+            raise FileNotFoundError(errno.ENOENT, f"{name} is not installed")
+        return [path, *arguments]
 
     def _watch(self, pid: int, start_time: int, pidfd: int) -> None:
         self.pid = pid

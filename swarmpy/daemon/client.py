@@ -170,7 +170,7 @@ class SupervisorClient:
         self.call("set_role", manager=manager)
 
     def restart(self, process: str) -> None:
-        """Restart one of taskhost, dataplane, worker, manager."""
+        """Restart one of taskhost, dataplane, worker, manager, containerd, haproxy."""
         self.call("restart", process=process)
 
     def shutdown(self, *, tasks: bool) -> None:

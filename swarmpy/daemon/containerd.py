@@ -2,7 +2,8 @@
 
 A private containerd is preferred to the system one: we control its version, plugins and restarts, Docker or Kubernetes
 cannot reconfigure or stop it, and several nodes can share a machine. The system containerd is used if it is configured
-explicitly or if a private one cannot be started.
+explicitly or if a private one cannot be started. A node that has had a private one keeps it even if its programs are
+missing, since that one has the node's containers and images.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -15,6 +16,7 @@ import json
 import os
 import stat
 
+from swarmpy.daemon.programs import search_path, which
 from swarmpy.daemon.state import StartupError, write_atomically
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
@@ -31,9 +33,10 @@ SOCKET = "containerd.sock"
 TASKS = "containerd/io.containerd.runtime.v2.task"
 """The directory in `run/` where containerd keeps `<namespace>/<container>` for each running container."""
 
-_PROGRAMS = ("containerd", "containerd-shim-runc-v2", "runc")
+SHIM = "containerd-shim-runc-v2"
+
+_PROGRAMS = ("containerd", SHIM, "runc")
 _SYSTEM_SOCKET = "/run/containerd/containerd.sock"
-_SBIN = ("/usr/local/sbin", "/usr/sbin", "/sbin")  # not always in root's PATH
 # Unused plugins. Without them containerd starts faster and uses less memory, and the Kubernetes CRI plugin does not
 # listen on a TCP port.
 _DISABLED_PLUGINS = (
@@ -76,7 +79,8 @@ def prepare(
     Raises:
         StartupError: the data directory was created with a different storage driver.
     """
-    runtime = find(settings.containerd, run_path(SOCKET), environ, root=os.geteuid() == 0)
+    had_private = os.path.isdir(_root_path(directory))
+    runtime = find(settings.containerd, run_path(SOCKET), environ, root=os.geteuid() == 0, had_private=had_private)
     if not runtime.missing:
         check_driver(directory, settings.storage_driver)
     if runtime.argv:
@@ -100,7 +104,9 @@ def prepare(
     return runtime
 
 
-def find(requested: str, private_socket: str, environ: Mapping[str, str], *, root: bool) -> ContainerdChoice:
+def find(
+    requested: str, private_socket: str, environ: Mapping[str, str], *, root: bool, had_private: bool = False
+) -> ContainerdChoice:
     """Return the containerd to use.
 
     Args:
@@ -113,24 +119,14 @@ def find(requested: str, private_socket: str, environ: Mapping[str, str], *, roo
         return ContainerdChoice(missing="swarmpyd is not running as root, so it cannot run containers")
     if requested:
         return ContainerdChoice(socket=requested)
-    path = os.pathsep.join(dict.fromkeys([*environ.get("PATH", os.defpath).split(os.pathsep), *_SBIN]))
-    programs = {name: which(name, path) for name in _PROGRAMS}
-    absent = [name for name, candidate in programs.items() if not candidate]
-    if not absent:
-        return ContainerdChoice(socket=private_socket, argv=[programs["containerd"]], path=path)
+    absent = [name for name in _PROGRAMS if not which(name, environ)]
+    if had_private or not absent:
+        return ContainerdChoice(socket=private_socket, argv=["containerd"], path=search_path(environ))
     if is_socket(_SYSTEM_SOCKET):
         return ContainerdChoice(socket=_SYSTEM_SOCKET)
     return ContainerdChoice(
         missing=f"{' and '.join(absent)} {'is' if len(absent) == 1 else 'are'} not installed on this node "
-        "(Debian packages: containerd, runc)"
-    )
-
-
-def which(name: str, path: str) -> str:
-    """Return the path of the executable `name` in the search path `path`, or an empty string."""
-    candidates = (os.path.join(directory or ".", name) for directory in path.split(os.pathsep))
-    return next(
-        (candidate for candidate in candidates if os.path.isfile(candidate) and os.access(candidate, os.X_OK)), ""
+        "(Debian packages: containerd, runc); install them, and restart swarmpyd"
     )
 
 
@@ -177,7 +173,7 @@ def render_config(directory: str, run_path: Callable[[str], str], driver: str, o
     disabled = [*_DISABLED_PLUGINS, *(() if driver == "devmapper" else ("io.containerd.snapshotter.v1.devmapper",))]
     lines = [
         "version = 2",
-        f"root = {_toml_string(os.path.join(directory, 'containerd', 'root'))}",
+        f"root = {_toml_string(_root_path(directory))}",
         f"state = {_toml_string(run_path('containerd'))}",
         f"disabled_plugins = {json.dumps(disabled)}",
         "[grpc]",
@@ -192,6 +188,10 @@ def render_config(directory: str, run_path: Callable[[str], str], driver: str, o
         lines.append(f'[plugins."io.containerd.snapshotter.v1.{driver}"]')
         lines += [f"{_toml_string(name)} = {json.dumps(value)}" for name, value in chosen.items()]
     return "\n".join(lines) + "\n"
+
+
+def _root_path(directory: str) -> str:
+    return os.path.join(directory, "containerd", "root")
 
 
 def _toml_string(value: str) -> str:

@@ -7,14 +7,10 @@ from __future__ import annotations
 import binascii
 import os
 
-from swarmpy.daemon.containerd import which
-
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
 CONFIG = "edge/haproxy.cfg"
 """The configuration file in `run/`."""
+SOCKET = "edge/api.sock"
+"""The socket of its runtime API in `run/`."""
 OUTPUT = "haproxy.output"
 NOISE_MARKERS = (
     *(b"[NOTICE] ", b" : Server ", b"has no server available", b"no SSL certificate specified"),
@@ -26,13 +22,7 @@ ENVIRONMENT = {"MALLOC_TRIM_THRESHOLD_": str(32 * 1024 * 1024)}
 again for the next request doubles its CPU time."""
 
 
-def find_program(environ: Mapping[str, str]) -> str:
-    """Return the path of HAProxy, or an empty string if it is not installed."""
-    path = environ.get("PATH", os.defpath)
-    return which("haproxy", os.pathsep.join((path, "/usr/local/sbin", "/usr/sbin")))
-
-
-def command_line(config_path: str, environ: Mapping[str, str]) -> list[str]:
+def command_line(config_path: str) -> list[str]:
     """Return the command line for the current configuration, or an empty list if HAProxy should not run.
 
     It includes the configuration's checksum as the otherwise unused peer name, so that it changes with the file.
@@ -42,5 +32,5 @@ def command_line(config_path: str, environ: Mapping[str, str]) -> list[str]:
             checksum = binascii.crc32(file.read())
     except OSError:
         return []
-    program, (directory, name) = find_program(environ), os.path.split(config_path)
-    return [program, "-db", "-L", f"config-{checksum:08x}", "-C", directory, "-f", name] if program else []
+    directory, name = os.path.split(config_path)
+    return ["haproxy", "-db", "-L", f"config-{checksum:08x}", "-C", directory, "-f", name]

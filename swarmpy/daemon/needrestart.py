@@ -18,13 +18,18 @@ $nrconf{override_rc}{qr(^swarmpyd\.service$)} = 0;
 """
 
 
+def is_system_service(cgroups: str) -> bool:
+    """Return whether a process belongs to the system's swarmpyd.service, given the contents of its cgroup file."""
+    return any(line.endswith(":/system.slice/swarmpyd.service") for line in cgroups.splitlines())
+
+
 def install_exception(cgroups: str, path: Path = EXCEPTION_FILE) -> None:
     """Write the exception if this process is the system's swarmpyd.service, even if needrestart is not installed yet.
 
     Args:
         cgroups: the contents of /proc/self/cgroup.
     """
-    if not any(line.endswith(":/system.slice/swarmpyd.service") for line in cgroups.splitlines()):
+    if not is_system_service(cgroups):
         return
     try:
         if not path.exists():

@@ -200,9 +200,9 @@ class Supervisor:
         if name == CONTAINERD:
             return list(self._runtime.argv)
         if name == HAPROXY:
-            return haproxy.command_line(self._state.run(haproxy.CONFIG), os.environ)
+            return haproxy.command_line(self._state.run(haproxy.CONFIG))
         if name == WIREGUARD:
-            return wireguard_go.command_line(self._state.run(wireguard_go.DEVICE_FILE), os.environ)
+            return wireguard_go.command_line(self._state.run(wireguard_go.DEVICE_FILE))
         node = self._state.node
         options = ["--state-dir", self._state.path, "--addr", str(node["addr"]), "--data-addr", str(node["data_addr"])]
         if name in _USE_DATA_ADDRESS and node.get("mesh_addr"):
@@ -423,6 +423,9 @@ class Supervisor:
             raise RequestError("failed", f"cannot write node.json: {str(error.strerror).lower()}") from error
 
     def _restart(self, name: str) -> None:
+        if name == HAPROXY:
+            self._restart_haproxy()
+            return
         child = self._children.get(name)
         if child is None:
             raise RequestError(
@@ -432,6 +435,11 @@ class Supervisor:
             reason = "is not a manager" if name == MANAGER else "does not currently need it"
             raise RequestError("failed", f"this node {reason}, so its {name} process cannot be restarted")
         child.restart()
+
+    def _restart_haproxy(self) -> None:
+        if not self._command_line(HAPROXY):
+            raise RequestError("failed", "this node serves no routes, so it runs no HAProxy")
+        self._haproxy.restart()
 
     def _reject_if_stopping(self) -> None:
         if self._stopping:

@@ -4,14 +4,7 @@
 
 from __future__ import annotations
 
-import os
-
-from swarmpy.daemon.containerd import which
-
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
+PROGRAM = "wireguard-go"
 MESH_DIRECTORY = "mesh"
 """The directory in `run/` that exists while the node has a mesh device or its guards, with either driver."""
 DEVICE_FILE = f"{MESH_DIRECTORY}/userspace-device"
@@ -22,17 +15,11 @@ NICENESS = -10
 """Busy tasks must not delay it, or other nodes would find this one unreachable."""
 
 
-def find_program(environ: Mapping[str, str]) -> str:
-    """Return the path of wireguard-go, or an empty string if it is not installed."""
-    return which("wireguard-go", environ.get("PATH", os.defpath))
-
-
-def command_line(device_file: str, environ: Mapping[str, str]) -> list[str]:
+def command_line(device_file: str) -> list[str]:
     """Return the command line for the device that the file names, or an empty list if wireguard-go should not run."""
     try:
         with open(device_file, encoding="ascii") as file:
             device = file.read()
     except OSError:
         return []
-    program = find_program(environ)
-    return [program, "--foreground", device] if program else []
+    return [PROGRAM, "--foreground", device]

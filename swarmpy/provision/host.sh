@@ -202,6 +202,22 @@ disable_services() {
     done
 }
 
+# Mark the packages of the node's programs as manually installed. One that came with Docker would otherwise go with it,
+# at the next `apt-get autoremove`. The node calls this too, whenever a program changes.
+# shellcheck disable=SC2086
+keep_packages() {
+    has apt-mark || return 0
+    set --
+    for program in containerd containerd-shim-runc-v2 runc crun tini haproxy nft wg wireguard-go rsync restic ufw \
+        apparmor_parser update-ca-certificates; do
+        set -- "$@" "*bin/$program"
+    done
+    owners=$(dpkg-query --search "$@" 2>/dev/null | sed -n 's/^\([^ :,]*\)[:,].*/\1/p' | sort -u)
+    [ -n "$owners" ] || return 0 # without arguments, `showauto` lists all packages
+    automatic=$(apt-mark showauto $owners) || return
+    [ -z "$automatic" ] || apt-mark manual $automatic >/dev/null
+}
+
 # apt's output is captured, so that it continues if the connection is lost. If it is stopped nevertheless, the next run
 # finds the programs, and only $unfinished tells it that their packages are ours to complete and disable.
 # shellcheck disable=SC2086
@@ -255,6 +271,7 @@ install_release() (
     (unpack "$1" "$2")
     [ -e "$release/bin/restic" ] || select_restic 9<&-
     install_packages 9<&-
+    keep_packages || true # the node tries again, and reports a failure
     activate "$1" "$3"
 )
 

@@ -7,8 +7,6 @@ import contextlib
 import hashlib
 import os
 import re
-import shutil
-import sys
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,12 +14,13 @@ from typing import Final
 
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.aio.processes import spawn
-from swarmpy.daemon.installation import find_installation
+from swarmpy.daemon.programs import which
 from swarmpy.errors import precondition
 from swarmpy.linux import syscalls
 from swarmpy.model.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, target_kind
 from swarmpy.model.host_programs import MIN_VERSIONS, is_supported
 from swarmpy.restic.errors import ErrorOutput
+from swarmpy.restic.location import restic_candidates
 
 CHUNK_BYTES: Final = 512 * 1024
 _INSTALL_HINT: Final = (
@@ -59,10 +58,7 @@ def restic_location(url: str) -> str:
 
 async def find_restic(environ: Mapping[str, str]) -> str:
     """Return the path of the release's own restic, or else of the one on PATH. Raises if it is missing or too old."""
-    directories = [environ.get("PATH", os.defpath)]
-    if installation := find_installation(sys.executable):
-        directories.insert(0, f"{installation.releases}/{installation.running}/bin")
-    program = shutil.which("restic", path=os.pathsep.join(directories))
+    program = next(filter(None, (which(name, environ) for name in restic_candidates())), None)
     if program is None:
         raise precondition(f"restic is not installed on the node: {_INSTALL_HINT}")
     async with ResticCommand(program, (program,), {}).start("version") as output:

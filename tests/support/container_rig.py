@@ -50,6 +50,7 @@ from tests.support.container_tasks import IMAGE
 from tests.support.containerd_process import ContainerdProcess
 from tests.support.containers import FakeOutputs
 from tests.support.images import BuiltImage, busybox_image, write_layout_tar
+from tests.support.program_monitor import program_monitor
 
 TIMEOUT_S: Final = 60.0
 ADDRESS: Final = "127.0.0.1"
@@ -214,6 +215,7 @@ class RigWorker:
             file=NodeConfigFile(volume_plugins=()),
             on_volume_change=ignore_change,
             managers=ManagerConnection(lambda: None, clock),
+            programs=program_monitor(state, clock),
             identity=lambda: None,
         )
         self.timers = Timers(clock)

@@ -182,7 +182,7 @@ class EdgeRig:
         return controller
 
     async def sync(self) -> None:
-        argv = haproxy.command_line(str(self.directory / "run" / haproxy.CONFIG), os.environ)
+        argv = haproxy.command_line(str(self.directory / "run" / haproxy.CONFIG))
         if argv != self._argv:
             await self.kill_haproxy()
             self._argv = argv

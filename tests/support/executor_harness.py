@@ -38,6 +38,7 @@ from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import check_permitted
 from swarmpy.worker.oci.inputs import NodeContainerFeatures
 from swarmpy.worker.oci.users import PasswdAndGroupFiles
+from swarmpy.worker.programs.table import Program
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
 from swarmpy.worker.volume.catalog import VolumeCatalog
@@ -46,6 +47,7 @@ from swarmpy.worker.volume.store import VolumeStore
 from swarmpy.worker.volume.users import VolumeUsageReader
 from tests.support.clock import FakeClock, settle
 from tests.support.containers import FakeContainerd, FakeImages, FakeNetworks, FakeOutputs
+from tests.support.program_monitor import program_monitor
 from tests.support.volume_mounter import FakeMounter
 
 ADDRESS = "127.0.0.1"
@@ -98,8 +100,8 @@ class RecordingListener:
 class ExecutorHarness:
     """An executor, its fake dependencies, and its listener."""
 
-    def __init__(self, state: Path) -> None:
-        self.state = state
+    def __init__(self, state: Path, *programs: Program) -> None:
+        self.state, self._programs = state, programs
         self.clock = FakeClock()
         self.containerd, self.images, self.networks = FakeContainerd(), FakeImages(), FakeNetworks()
         self.outputs, self.rootfs = FakeOutputs(), FakeRootfs(state / "rootfs")
@@ -163,6 +165,7 @@ class ExecutorHarness:
             unfinished=AbortedStartTracker(
                 state / "containerd", "node1", cgroups, self.clock, runc_root=state / "runc"
             ),
+            programs=program_monitor(state, self.clock, *self._programs),
             data_addr=ADDRESS,
             clock=self.clock,
             rng=random.Random(1),

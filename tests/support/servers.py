@@ -84,6 +84,7 @@ class Server:
         write_script(self.programs / "systemctl", f"containerd={'' if containers else 'off'}{_SYSTEMCTL}")
         write_script(self.programs / "apt-get", "true")
         write_script(self.programs / "apt-cache", "true")
+        write_script(self.programs / "apt-mark", "true")
         (directory / "authorized_keys").write_text(laptop.public_key)
         with laptop.known_hosts.open("a") as file:
             file.write(f"{self.address} {generate_key(directory / 'host_key')}")

@@ -48,6 +48,13 @@ class OciRuntimes:
         """The node capabilities that advertise these runtimes."""
         return tuple(f"{RUNTIME_PREFIX}{name}" for name in self._programs)
 
+    @property
+    def binaries(self) -> Mapping[str, str]:
+        """The binary of each runtime that uses runc's shim, by name. The default runtime also has the empty name."""
+        named = {RUNC: RUNC, **self._programs}
+        programs = {"": named[self.default or RUNC], **named}
+        return {name: program for name, program in programs.items() if not program.startswith(_SHIM_PREFIX)}
+
     def find(self, name: str) -> OciRuntime:
         """Look up a runtime by name. An empty name selects the default.
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
@@ -39,6 +40,7 @@ _STATUS: Final = {
     task_pb2.PAUSED: ProcessStatus.PAUSED,
     task_pb2.PAUSING: ProcessStatus.PAUSING,
 }
+_RUNTIME_FAILED_TO_KILL: Final = "unknown error after kill"
 _PAUSE_ATTEMPTS: Final = 5
 _PAUSED_POLL_S: Final = 0.25
 
@@ -102,7 +104,20 @@ class Tasks:
         except SwarmError as error:
             if error.code is Code.NOT_FOUND:
                 return False
-            raise
+            if exec_id or _RUNTIME_FAILED_TO_KILL not in error.message:
+                raise
+            return await self._kill_without_runtime(container_id, signal)
+        return True
+
+    async def _kill_without_runtime(self, container_id: str, signal: int) -> bool:
+        """Signal the main process directly, so that a container can be stopped while runc is missing or broken."""
+        process = await self.get(container_id)
+        if process.status not in ALIVE_STATUSES or not process.pid:
+            return False
+        try:
+            os.kill(process.pid, signal)
+        except ProcessLookupError:
+            return False
         return True
 
     async def wait(self, container_id: str, exec_id: str = "") -> ProcessExit:

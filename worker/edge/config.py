@@ -9,6 +9,7 @@ from importlib.resources import files
 from string import Template
 from typing import Final, NamedTuple
 
+from swarmpy.daemon import haproxy
 from swarmpy.model.endpoints import WAKE_CLIENTS_PER_S, WAKE_TIMEOUT_S
 from swarmpy.model.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB
 
@@ -25,7 +26,7 @@ STICKY_COOKIE: Final = "swarmpy_task"
 CLIENT_TIMEOUT_S: Final = 300
 GRPC_TIMEOUT_S: Final = 3600
 SCRIPT_FILE: Final = "actions.lua"
-ADMIN_SOCKET: Final = "api.sock"
+ADMIN_SOCKET: Final = haproxy.SOCKET.rpartition("/")[2]
 JAIL_DIRECTORY: Final = "jail"
 AUTH_SOCKET: Final = "auth.sock"
 WAKE_SOCKET: Final = "wake.sock"

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import pwd
+import re
 import resource
 import socket
 import time
@@ -31,6 +32,7 @@ from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.runtime_api import RuntimeApi
 
 _NOBODY: Final = 65534
+_USER_PATTERN: Final = re.compile(r"^ *uid (\d+)\n *gid (\d+)$", re.MULTILINE)
 _FIRST_SOURCE_FILE: Final = "first-source"
 _LISTENERS_FILE: Final = "listeners.json"
 
@@ -95,20 +97,26 @@ class HaproxyProcess:
         addresses: the addresses to listen on.
         sync: has swarmpyd start, restart or stop HAProxy to match the file.
         source: the node's address, from which HAProxy connects to tasks outside a mesh.
+        find_program_error: returns why the installed HAProxy would not start, if it would not.
     """
 
     def __init__(
-        self, state_dir: Path, addresses: Sequence[str], sync: Callable[[], Awaitable[None]], source: str = ""
+        self,
+        state_dir: Path,
+        addresses: Sequence[str],
+        sync: Callable[[], Awaitable[None]],
+        source: str = "",
+        find_program_error: Callable[[], Awaitable[SwarmError | None]] | None = None,
     ) -> None:
-        self._sync, self._source = sync, source
+        self._sync, self._source, self._find_program_error = sync, source, find_program_error
         self._addresses = addresses
         self._config_path = state_dir / "run" / haproxy.CONFIG
         self._directory = self._config_path.parent
-        self._user = _find_user()
+        self._user = _find_user(self._config_path)
         self._listeners = self._read_listeners()
         self._configured: ProcessSettings | None = None  # what swarmpyd is known to run
         self.closed_ports: list[int] = []  # those that the last `configure` could not open
-        self.admin_socket = self._directory / config.ADMIN_SOCKET
+        self.admin_socket = state_dir / "run" / haproxy.SOCKET
         self.auth_socket = self._directory / config.JAIL_DIRECTORY / config.AUTH_SOCKET
         self.wake_socket = self._directory / config.JAIL_DIRECTORY / config.WAKE_SOCKET
 
@@ -145,7 +153,7 @@ class HaproxyProcess:
         A change of the ports or of the limit on headers restarts HAProxy, which then has no routes.
 
         Raises:
-            SwarmError: the files cannot be written, or swarmpyd is not running.
+            SwarmError: the files cannot be written, swarmpyd is not running, or HAProxy would not start again.
         """
         listeners: list[Listener] = []
         problems: dict[Listener, str] = {}
@@ -158,11 +166,21 @@ class HaproxyProcess:
         wanted = ProcessSettings(listeners, settings is not None and settings.has_large_headers)
         if wanted != self._configured:
             keeps_config = await self._serves_with_old_rules(wanted)
+            if listeners and not keeps_config:
+                await self._check_restart(wanted)
             await asyncio.to_thread(self._write_files, wanted, keeps_config=keeps_config)
             self._listeners = listeners
             await self._sync()
             self._configured = wanted
         return list(problems.values())
+
+    async def _check_restart(self, wanted: ProcessSettings) -> None:
+        """Raise if these settings would stop a running HAProxy whose program is missing or broken."""
+        if self._find_program_error is None or (error := await self._find_program_error()) is None:
+            return
+        is_running = self._config_path.exists() and json_lines.is_listening(str(self.admin_socket))
+        if is_running and self._config_path.read_text() != self._render_config(wanted):
+            raise error
 
     async def _serves_with_old_rules(self, wanted: ProcessSettings) -> bool:
         """Return whether the last release's HAProxy is serving routes, and may go on doing so."""
@@ -223,10 +241,15 @@ def _new_placeholder_pem(now: float) -> str:
     return (certificate.public_bytes(serialization.Encoding.PEM) + key_pem).decode()
 
 
-def _find_user() -> tuple[int, int] | None:
-    """Return the IDs of the package's `haproxy` user, or else of `nobody`; None if we are unprivileged already."""
+def _find_user(config_path: Path) -> tuple[int, int] | None:
+    """Return the IDs of the package's `haproxy` user, or else of `nobody`; None if we are unprivileged already.
+
+    An existing configuration keeps its IDs. Purging the package deletes the user, and other IDs would restart HAProxy.
+    """
     if os.geteuid() != 0:
         return None
+    if config_path.exists() and (configured := _USER_PATTERN.search(config_path.read_text())):
+        return int(configured[1]), int(configured[2])
     try:
         user = pwd.getpwnam("haproxy")
     except KeyError:

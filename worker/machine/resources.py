@@ -1,6 +1,6 @@
 """Detection of this node's platform, resources and capabilities, for its description to the managers.
 
-These include the generic resources in Docker's daemon.json, and whether the installed HAProxy can serve routes.
+These include the generic resources in Docker's daemon.json.
 """
 
 from __future__ import annotations
@@ -9,11 +9,10 @@ import os
 import platform
 import re
 import socket
-import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final
@@ -25,7 +24,6 @@ from swarmpy import __version__
 from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import parse_resources
 from swarmpy.errors import SwarmError
-from swarmpy.model.host_programs import MIN_VERSIONS, haproxy_build_defect, is_supported
 from swarmpy.model.node import Capability, NodeDescription, Platform
 from swarmpy.model.spec import Resources
 from swarmpy.parsing import lenient_json
@@ -37,13 +35,10 @@ _FIRST_LOW_PORT: Final = 80
 _ARCHITECTURES: Final = MappingProxyType({"aarch64": "arm64", "amd64": "x86_64"})
 _NANO: Final = 10**9
 _NO_CONTAINERS: Final = "this worker runs process tasks only"
-NO_HAPROXY: Final = "HAProxy is not installed, so this node serves no routes (Debian package: haproxy)"
+_ROUTE_CAPABILITIES: Final = frozenset({Capability.EDGE, Capability.ROUTE_OPTIONS})
 _NO_NETWORKS: Final = "this worker does not support task networks"
 
 _log = structlog.get_logger()
-
-_HAPROXY_TIMEOUT_S: Final = 30.0
-_HAPROXY_VERSION: Final = re.compile(r"^HA-?Proxy version (\d+\.\d+)", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +60,11 @@ class MachineInfo:
     def may_switch_user(self) -> bool:
         return Capability.SWITCH_USER in self.capabilities
 
-    @property
-    def haproxy_problem(self) -> str:
-        """Why the installed HAProxy cannot serve routes. A node without HAProxy is not meant to, and has no problem."""
-        reason = self.missing.get(Capability.EDGE, "")
-        return "" if reason == NO_HAPROXY else reason
+    def with_routes(self, problem: str) -> MachineInfo:
+        """Return the machine with the capabilities to serve routes, or with this reason for their absence."""
+        if problem:
+            return replace(self, missing={**self.missing, Capability.EDGE: problem})
+        return replace(self, capabilities=self.capabilities | _ROUTE_CAPABILITIES)
 
     def describe(self) -> NodeDescription:
         """Return the node description. It always includes the data plane capability."""
@@ -89,7 +84,6 @@ def detect_machine(
     containers: str = _NO_CONTAINERS,
     networks: str = _NO_NETWORKS,
     encryption: str = _NO_NETWORKS,
-    edge: str = NO_HAPROXY,
     generic: Mapping[str, int] = MappingProxyType({}),
     proc: Path = Path("/proc"),
 ) -> MachineInfo:
@@ -100,7 +94,6 @@ def detect_machine(
         containers: why containers are unsupported, or empty.
         networks: why task networks are unsupported, or empty.
         encryption: why network encryption is unsupported, or empty.
-        edge: why the node cannot serve routes, or empty.
         generic: the configured generic resources, such as `gpu: 2`.
         proc: where procfs is mounted.
     """
@@ -111,8 +104,6 @@ def detect_machine(
         missing[Capability.NETWORK] = missing[Capability.MACVLAN] = networks
     if encryption:
         missing[Capability.ENCRYPTION] = encryption
-    if edge:
-        missing[Capability.EDGE] = edge
     effective = capability_bits((proc / "self/status").read_text())
     if not (effective >> _CAP_SETUID & 1 and effective >> _CAP_SETGID & 1):
         missing[Capability.SWITCH_USER] = "swarmpyd does not run as root, so tasks run as its own user"
@@ -120,8 +111,7 @@ def detect_machine(
     if first_port > _FIRST_LOW_PORT and not effective >> _CAP_NET_BIND_SERVICE & 1:
         missing[Capability.LOW_PORTS] = f"swarmpyd does not run as root, so ports below {first_port} cannot be bound"
     present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED, Capability.REBOOT}
-    if edge:
-        present -= {Capability.ROUTE_OPTIONS}
+    present -= _ROUTE_CAPABILITIES  # they follow the state of HAProxy: see `MachineInfo.with_routes`
     if containers:
         present -= {Capability.SWARM_IMAGES}
     if find_installation(sys.executable) is None:
@@ -177,31 +167,3 @@ def read_docker_resources(directory: Path) -> Mapping[str, int | tuple[str, ...]
 
 def _parse_amount(values: list[str]) -> int | list[str]:
     return int(values[0]) if len(values) == 1 and values[0].isdecimal() else values
-
-
-def haproxy_problem(program: str) -> str:
-    """Run an installed HAProxy, and return why it cannot serve routes, with the fix; empty if it can."""
-    try:
-        result = subprocess.run(
-            [program, "-vv"], capture_output=True, text=True, errors="replace", timeout=_HAPROXY_TIMEOUT_S, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        defect = f"cannot be run ({error})"
-    else:
-        defect = find_haproxy_defect(result.stdout)
-    if not defect:
-        return ""
-    needed = MIN_VERSIONS["haproxy"]
-    return (
-        f"{program} {defect}, so this node serves no routes: install HAProxy {needed} or later, built with Lua and "
-        "OpenSSL, and restart swarmpyd"
-    )
-
-
-def find_haproxy_defect(build_information: str) -> str:
-    """Return what is wrong with the HAProxy that printed this for `haproxy -vv`; empty if nothing is."""
-    if (version := _HAPROXY_VERSION.search(build_information)) is None:
-        return "does not report its version with -vv"
-    if not is_supported("haproxy", version[1]):
-        return f"is version {version[1]}"
-    return haproxy_build_defect(build_information)

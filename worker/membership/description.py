@@ -64,6 +64,7 @@ class NodeDescriber:
             group.create_task(self._report_reboot_status(session))
             group.create_task(self._report_mesh(session))
             group.create_task(self._report_hostname(session))
+            group.create_task(self._report_programs(session))
             if self._runtime.api is not None:
                 group.create_task(_report_volume_drivers(session, self._runtime.api.containers.volume_drivers))
 
@@ -105,6 +106,13 @@ class NodeDescriber:
             if reported != self._runtime.hostname.value:
                 reported = self._runtime.hostname.value
                 session.resend_description(f"the hostname has changed to {reported}")
+
+    async def _report_programs(self, session: Session) -> None:
+        programs = self._runtime.programs
+        await programs.is_checked.wait()
+        while True:
+            await programs.wait_for_change()
+            session.resend_description("the state of the machine's programs has changed")
 
     async def _report_mesh(self, session: Session) -> None:
         """Report to the managers when this node's key, endpoints or problem with the mesh change."""

@@ -86,7 +86,8 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
         if hello is not None and hello.dns_port:
             response.dns_addr = str(Address(hello.dns_address, hello.dns_port))
         response.missing.update({str(capability): reason for capability, reason in member.machine.missing.items()})
-        response.problems.extend((*member.endpoints.problems.values(), *member.edge.problems))
+        problems = (*member.endpoints.problems.values(), *member.edge.problems)
+        response.problems.extend([problem for problem in problems if problem not in response.problems])
         return response
 
     async def Init(self, request: pb.InitRequest, context: Any) -> pb.InitResponse:

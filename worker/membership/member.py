@@ -32,6 +32,7 @@ from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
 from swarmpy.worker.firewall.controller import FirewallController
 from swarmpy.worker.firewall.rules import NodeUfwRules, ufw_unsupported_reason
 from swarmpy.worker.machine.host import NodeEnvironment
+from swarmpy.worker.machine.resources import MachineInfo
 from swarmpy.worker.membership.certificate_process import CertificateRequestSubprocess
 from swarmpy.worker.membership.credentials import NodeCredentials
 from swarmpy.worker.membership.departure import NodeDeparture
@@ -82,7 +83,7 @@ class ClusterComponents:
             api: serves the calls that arrive through tunnels. `NodeCredentials` describes the later arguments.
         """
         self._node_env, self._clock, self._runtime, self._role_watch = node_env, clock, runtime, role_watch
-        self.machine, self.runner = runtime.machine, runtime.runner
+        self.runner = runtime.runner
         self._removed = asyncio.Event()
         self.firewall = self._make_firewall(identity.node_id)
         self.describer = NodeDescriber(runtime, self.firewall, clock)
@@ -106,7 +107,7 @@ class ClusterComponents:
             self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing
         )
         self.edge = RouteUpdateForwarder(
-            node_env, self.endpoints, self._report_edge, clock, self.machine.haproxy_problem, runtime.mesh
+            node_env, self.endpoints, self._report_edge, clock, runtime.programs, runtime.mesh
         )
         if runtime.networks is not None:
             runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)
@@ -117,6 +118,10 @@ class ClusterComponents:
         self._disk_consumers = DiskConsumerFinder(measure, clock)
         self.session = self._make_session(rng, runtime)
         self.departure = NodeDeparture(runtime, self.session, self.endpoints, self.describer, self._removed, clock)
+
+    @property
+    def machine(self) -> MachineInfo:
+        return self._runtime.machine
 
     def _make_firewall(self, node_id: str) -> FirewallController:
         def control_port() -> int:

@@ -58,7 +58,6 @@ class NodeContainerFeatures:
         unified: the node uses cgroup v2 only.
         apparmor: the default AppArmor profile, or empty for none.
         capabilities: the capabilities that this node can grant.
-        init: the path of the init binary, or empty if none is installed.
         kernel: the kernel release.
         open_files: the hard limit on open files per process, or 0 if unknown.
         hidden: machine-specific paths to mask in containers.
@@ -71,7 +70,6 @@ class NodeContainerFeatures:
     swap_limit: bool = True
     apparmor: str = ""
     capabilities: frozenset[str] = frozenset(CAPABILITIES)
-    init: str = ""
     kernel: str = "6.1"
     open_files: int = 0
     hidden: tuple[str, ...] = ()

@@ -16,10 +16,12 @@ from swarmpy.daemon import haproxy
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.stats_report import RouteSample, Traffic
 from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
+from swarmpy.worker.programs.monitor import ProgramMonitor
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 
 if TYPE_CHECKING:
@@ -36,8 +38,7 @@ STATE_FILE: Final = "worker/routes.msgpack"
 class RouteUpdateForwarder:
     """Passes updates of routes to the `controller`, and its status to `report`.
 
-    Args:
-        haproxy_problem: why the node's HAProxy is unusable, if it is. The node gets no routes then, but reports this.
+    A node whose HAProxy is unusable gets no routes, but reports that problem.
     """
 
     def __init__(
@@ -46,11 +47,11 @@ class RouteUpdateForwarder:
         endpoints: EndpointUpdateForwarder,
         report: Callable[[edge_pb2.EdgeStatus], None],
         clock: Clock,
-        haproxy_problem: str,
+        programs: ProgramMonitor,
         mesh: MeshController,
     ) -> None:
         self._mesh = mesh
-        self._haproxy_problem = haproxy_problem
+        self._programs = programs
         self._node_env = node_env
         self._endpoints = endpoints
         self._report = report
@@ -62,8 +63,8 @@ class RouteUpdateForwarder:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        if self._haproxy_problem:
-            return (self._haproxy_problem,)
+        if problem := self._programs.haproxy_problem:
+            return (problem,)
         return () if self.controller is None else self.controller.status[1]
 
     async def run(self) -> None:
@@ -120,7 +121,7 @@ class RouteUpdateForwarder:
             layout = self._mesh.layout
             return Source(self._node_env.data_addr, None if layout is None else layout.subnet)
 
-        state_dir, process = self._node_env.state_dir, _make_process(self._node_env)
+        state_dir, process = self._node_env.state_dir, _make_process(self._node_env, self._programs)
         self.controller = EdgeController(
             process,
             RuntimeApi(process.admin_socket),
@@ -151,7 +152,7 @@ def _has_served_routes(state_dir: Path) -> bool:
     return (state_dir / STATE_FILE).exists() or (state_dir / "run" / haproxy.CONFIG).exists()
 
 
-def _make_process(node_env: NodeEnvironment) -> HaproxyProcess:
+def _make_process(node_env: NodeEnvironment, programs: ProgramMonitor | None = None) -> HaproxyProcess:
     from swarmpy.worker.edge.process import HaproxyProcess
 
     async def sync() -> None:
@@ -162,7 +163,8 @@ def _make_process(node_env: NodeEnvironment) -> HaproxyProcess:
             supervisor.close()
 
     addresses = default_publish_addresses(node_env.state_dir, node_env.data_addr)
-    return HaproxyProcess(node_env.state_dir, addresses, sync, node_env.public_addr)
+    find_error = None if programs is None else partial(programs.find_error, (ProgramUse.ROUTES,))
+    return HaproxyProcess(node_env.state_dir, addresses, sync, node_env.public_addr, find_error)
 
 
 def _load_endpoints(state_dir: Path) -> EndpointsUpdate:

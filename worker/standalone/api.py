@@ -249,6 +249,7 @@ class ContainerApi:
         record = self.get_standalone(ref, "start")
         if self.manager.is_active(record.id):  # may still be starting, if the first caller's worker died
             return await self._wait_until_started(record, record.run)
+        await self.containers.executor.check_programs(record.config.task)
         await self._allocate_addresses(record)
         await self.manager.wait_until_startable(record.id)
         # Another caller may have started it in the meantime.

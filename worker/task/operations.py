@@ -159,7 +159,8 @@ class TaskOperations:
 
     def handle_failure(self, operation: TaskOperationKind, tracked: TrackedTask, error: SwarmError) -> bool:
         """Handle a failed operation. Return True to retry it; otherwise put the task in a final state."""
-        if operation in _CLEANUP_OPERATIONS or error.retryable:
+        is_nodes_fault = error.reason is Reason.PROGRAM_FAULT
+        if operation in _CLEANUP_OPERATIONS or error.retryable or (is_nodes_fault and tracked.assignment.local):
             # Log a retryable error only on the second failure. The first is common: a new worker is not yet connected
             # to the task host.
             if tracked.failures == int(error.retryable):
@@ -171,11 +172,8 @@ class TaskOperations:
                 return True
         tracked.process = Process.ABSENT
         may_pass = error.retryable or error.reason is Reason.DATA_MISSING  # the task's successor waits for the data
-        self._set_final_state(
-            tracked,
-            outcome_from_error(error, tracked.status.state),
-            gave_up=may_pass and operation is TaskOperationKind.PREPARE,
-        )
+        gave_up = is_nodes_fault or (may_pass and operation is TaskOperationKind.PREPARE)
+        self._set_final_state(tracked, outcome_from_error(error, tracked.status.state), gave_up=gave_up)
         return False
 
     def delayed(self, held: TrackedTask, message: str) -> None:
@@ -213,8 +211,9 @@ class TaskOperations:
         )
         since_s = tracked.failing_since_s
         timed_out = since_s is not None and self._clock.monotonic() >= since_s + RETRY_TIMEOUT_S
-        awaits_release = tracked.status.reason == Reason.HELD_BY_OTHER_TASK  # its current holder may be slow to stop
-        return can_reschedule and not tracked.assignment.local and timed_out and not awaits_release
+        # The holder of a port may be slow to stop. A start that containerd has left unfinished needs its repair.
+        must_wait = tracked.status.reason in (Reason.HELD_BY_OTHER_TASK, Reason.PROGRAM_FAULT)
+        return can_reschedule and not tracked.assignment.local and timed_out and not must_wait
 
     async def _accept(self, tracked: TrackedTask) -> None:
         # No need to save before READY: after a restart, the next assignment recreates this state.

@@ -110,8 +110,9 @@ def _hint(output: str, command: Iterable[str], port: int) -> str:
 
 
 def outcome_from_error(error: SwarmError, state: TaskState) -> TaskOutcome:
-    """Return the final state for a permanent error: REJECTED before STARTING, otherwise FAILED."""
-    final = TaskState.REJECTED if state < TaskState.STARTING else TaskState.FAILED
+    """Return the final state for a permanent error: REJECTED before STARTING or for the node's fault, else FAILED."""
+    is_rejected = state < TaskState.STARTING or error.reason is Reason.PROGRAM_FAULT
+    final = TaskState.REJECTED if is_rejected else TaskState.FAILED
     return TaskOutcome(
         final, "rejected" if final == TaskState.REJECTED else "failed", error.message, reason=error.reason
     )

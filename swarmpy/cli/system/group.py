@@ -24,6 +24,7 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.system.events import events
 from swarmpy.cli.system.info import info
 from swarmpy.cli.system.remote_access import dial_stdio, serve_status
+from swarmpy.cli.system.restart_haproxy import restart_haproxy
 from swarmpy.cli.system.shutdown import shutdown
 from swarmpy.cli.volume.group import ls as list_volumes
 from swarmpy.cli.volume.group import remove_unused as remove_unused_volumes
@@ -64,6 +65,7 @@ def system() -> None:
 system.add_command(dial_stdio)
 system.add_command(events)
 system.add_command(info)
+system.add_command(restart_haproxy)
 system.add_command(serve_status)
 system.add_command(shutdown)
 

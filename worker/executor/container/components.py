@@ -54,6 +54,7 @@ from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import check_permitted
 from swarmpy.worker.manager_connection import ManagerConnection
+from swarmpy.worker.programs.monitor import ProgramMonitor
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.templates import expand_assignment
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback
@@ -193,6 +194,7 @@ class ContainerSubsystem:
         file: NodeConfigFile,
         on_volume_change: VolumeChangeCallback,
         managers: ManagerConnection,
+        programs: ProgramMonitor,
         identity: Callable[[], Identity | None],
     ) -> None:
         """
@@ -208,7 +210,7 @@ class ContainerSubsystem:
         self.volume_drivers = VolumeDrivers(tuple(map(Path, file.volume_plugins)), clock, on_volume_change)
         self.volume_mounts = self._make_volume_mounts(VolumeStore(state_dir, clock, on_volume_change))
         self.volume_catalog = self._make_catalog(VolumeUsageReader(self.client.containers, tasks, node), clock)
-        self.processes, self._node = processes, node
+        self.processes, self.programs, self._node = processes, programs, node
         self.rootfs = RootfsAccess(state_dir / "run" / "rootfs", processes)
         directories = TaskDirectories(state_dir / "tasks")
         self.preparer = self._make_preparer(state_dir, networks, files, node, cgroups, file)
@@ -229,6 +231,7 @@ class ContainerSubsystem:
             ports=ports,
             cgroups=cgroups,
             unfinished=AbortedStartTracker(state_dir / "run" / "containerd", self.client.namespace, cgroups, clock),
+            programs=programs,
             data_addr=node().data_addr,
             clock=clock,
             rng=rng,

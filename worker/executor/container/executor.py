@@ -19,6 +19,9 @@ from swarmpy.linux import proc
 from swarmpy.model import network
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.payloads import writable_archives
+from swarmpy.model.required_capabilities import program_uses, runtime_use
+from swarmpy.model.spec import TaskSpec
+from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
@@ -33,7 +36,7 @@ from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ContainerOutputRetainer, ImageProvider
-from swarmpy.worker.executor.container.start_errors import is_aborted_start_error
+from swarmpy.worker.executor.container.start_errors import is_aborted_start_error, translate_start_error
 from swarmpy.worker.executor.container.teardown import ContainerTeardown, ignore_not_found
 from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
 from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
@@ -51,6 +54,7 @@ from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.source import LogSource
 from swarmpy.worker.logs.store import LogStore, TaskLog
 from swarmpy.worker.oci.command import build_argv
+from swarmpy.worker.programs.monitor import ProgramMonitor
 
 STARTS_PER_CORE: Final = 4
 """Concurrent container starts per CPU core. Each runs a shim and runc twice, and is mostly CPU-bound."""
@@ -81,6 +85,7 @@ class ContainerExecutor:
         ports: PortPool,
         cgroups: CgroupManager,
         unfinished: AbortedStartTracker,
+        programs: ProgramMonitor,
         data_addr: str,
         clock: Clock,
         rng: random.Random,
@@ -103,6 +108,7 @@ class ContainerExecutor:
         self._ports = ports
         self._cgroups = cgroups
         self._aborted_starts = unfinished
+        self._programs = programs
         self._data_addr = data_addr
         self._clock = clock
         self._exit_watcher = ContainerExitWatcher(client, clock, rng, process_start_time, self._describe_exit)
@@ -137,7 +143,13 @@ class ContainerExecutor:
             by_signal=exited.status > _SIGNAL_EXIT_BASE,
         )
 
+    async def check_programs(self, task: TaskSpec) -> None:
+        """Raise an error with the reason PROGRAM_FAULT if a program that the container needs is missing or broken."""
+        if (error := await self._programs.find_error(program_uses(task))) is not None:
+            raise error
+
     async def prepare(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
+        await self.check_programs(assignment.version.task)
         async with self._teardown.task_lock(assignment.id):
             await self._relief.refill()
             try:
@@ -248,10 +260,20 @@ class ContainerExecutor:
                 started = await self._start_created_task(task_id, pid)
             except SwarmError as error:
                 if error.code is not Code.ALREADY_EXISTS or is_aborted_start_error(error):
-                    raise await self._aborted_starts.translate_error(task_id, error) from error
+                    raise await self._explain_failed_start(assignment, error) from error
                 started = await self._resume_start(task_id)
             self._aborted_starts.forget(task_id)
             return replace(started, hidden_files=hidden_files)
+
+    async def _explain_failed_start(self, assignment: Assignment, error: SwarmError) -> SwarmError:
+        """Return the error to raise. The container is blamed only if the node's programs are in order."""
+        if translate_start_error(error).reason not in COMMAND_REASONS:
+            uses = program_uses(assignment.version.task)
+            if (fault := await self._programs.diagnose(uses, has_failed_start=not error.retryable)) is not None:
+                self._aborted_starts.mark_suspect(assignment.id)
+                # After a timeout, the container may be running, so the task must not be given to another node.
+                return SwarmError(fault.code, fault.message, retryable=error.retryable, reason=fault.reason)
+        return await self._aborted_starts.translate_error(assignment.id, error)
 
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         async with self._teardown.task_lock(assignment.id):
@@ -328,14 +350,26 @@ class ContainerExecutor:
         files = self._files(assignment.id)
         if check.kind in (HealthCheckKind.COMMAND, HealthCheckKind.SHELL):
             try:
-                return await self._probes.run(assignment.id, files, check)
+                return await self._run_check_command(assignment, files, check)
             except SwarmError as error:
-                if is_out_of_space(error):  # that says nothing about the task, and no successor could start
+                # These say nothing about the task, and no successor could start here.
+                if is_out_of_space(error) or error.reason is Reason.PROGRAM_FAULT:
                     raise SwarmError(Code.UNAVAILABLE, error.message) from error
                 raise
         attachment = files.attachment()
         address = attachment.address if attachment is not None and attachment.address else self._data_addr
         return await probe(check, address, attachment.netns if attachment is not None else "")
+
+    async def _run_check_command(
+        self, assignment: Assignment, files: ContainerFiles, check: HealthCheckConfig
+    ) -> ProbeResult:
+        uses = (runtime_use(assignment.version.task),)
+        if (error := await self._programs.find_error(uses)) is not None:
+            raise error
+        result = await self._probes.run(assignment.id, files, check)
+        if result.code is None and (error := await self._programs.diagnose(uses)) is not None:
+            raise error
+        return result
 
     def network_namespace(self, task_id: str) -> Path | None:
         """Return where a task's network namespace is pinned; None if it has none of its own."""

@@ -1,4 +1,4 @@
-"""Detection of what this node offers to containers: kernel features, installed programs and host devices."""
+"""Detection of what this node offers to containers: kernel features and host devices."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import os
 import platform
 import re
 import resource
-import shutil
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,10 +16,6 @@ from swarmpy.linux import cgroup_support
 from swarmpy.model.spec import DeviceMapping, Isolation
 from swarmpy.worker.oci.capabilities import capabilities_from_mask
 from swarmpy.worker.oci.inputs import Device, NodeContainerFeatures
-
-# Prefer static binaries: a dynamically linked one needs its libraries in the image.
-_INIT_BINARIES: Final = ("docker-init", "tini-static", "tini")
-_INIT_PACKAGE: Final = "tini"
 
 # Entries of /dev that each container has its own version of, including its console.
 _PER_CONTAINER_ENTRIES: Final = frozenset({"console", "fd", "mqueue", "ptmx", "pts", "shm"})
@@ -46,7 +41,6 @@ def detect_features(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("
         capabilities=capabilities_from_mask(int(bounding[1], 16)) if bounding else frozenset(),
         kernel=platform.release(),
         open_files=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
-        init=next((path for name in _INIT_BINARIES if (path := shutil.which(name))), ""),
         # Hide thermal throttle counters, a side channel that reveals other activity on the machine.
         hidden=tuple(sorted(map(str, sys.glob("devices/system/cpu/cpu[0-9]*/thermal_throttle")))),
     )
@@ -56,20 +50,6 @@ def _supports_swap_limit(cgroup: Path, *, unified: bool) -> bool:
     if unified:
         return any(cgroup.glob("*/memory.swap.max"))
     return (cgroup / "memory" / "memory.memsw.limit_in_bytes").exists()
-
-
-def init_binary_path(features: NodeContainerFeatures) -> str:
-    """Return the path of the init binary for `--init`.
-
-    Raises:
-        SwarmError: FAILED_PRECONDITION if none is installed.
-    """
-    if not features.init:
-        raise precondition(
-            f"--init needs an init binary, and this node has none; install the {_INIT_PACKAGE} package (looked for "
-            f"{', '.join(_INIT_BINARIES)})"
-        )
-    return features.init
 
 
 def find_devices(isolation: Isolation) -> tuple[Device, ...]:

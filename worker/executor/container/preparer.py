@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -10,20 +11,21 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.container import HostConfig
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.kernel import DOMAIN_NAME
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
+from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.types import STOP_GRACE_LABEL, STOP_SIGNAL_LABEL, Container, Mount, RuncOptions
 from swarmpy.worker.executor.container.apparmor import DefaultAppArmorProfile, check_apparmor
 from swarmpy.worker.executor.container.chroot import sync_directory_modes
-from swarmpy.worker.executor.container.features import find_devices, init_binary_path
+from swarmpy.worker.executor.container.features import find_devices
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.links import link_env, link_host_entries
 from swarmpy.worker.executor.container.mount_points import create_mount_points
@@ -43,6 +45,8 @@ from swarmpy.worker.oci.limits import build_resources
 from swarmpy.worker.oci.mounts import is_on_root
 from swarmpy.worker.oci.spec import build_spec
 from swarmpy.worker.oci.users import User, resolve_user
+from swarmpy.worker.programs.installed import locate
+from swarmpy.worker.programs.table import INIT
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.trees import WritableCopies
 from swarmpy.worker.templates import expand_hostname
@@ -167,7 +171,7 @@ class ContainerPreparer:
             BindMountSpec(str(path), target, read_only=path.parent != copies.root) for target, path in trees.items()
         )
         if own:
-            builtin = _init_mounts(assignment.version.task.container.init, self._features)
+            builtin = _init_mounts(assignment.version.task.container.init)
             await create_mount_points(own, (*own, *mounts, *builtin))
         return own
 
@@ -288,7 +292,7 @@ class ContainerPreparer:
         env = build_env(image.config, node_env, spec_env(assignment, node), unset_names)
         env |= self._files.variables(assignment)
         env.setdefault("HOME", user.home)
-        builtin_mounts = (*names, *_init_mounts(task.container.init, self._features))
+        builtin_mounts = (*names, *_init_mounts(task.container.init))
         bundle = OciSpecInputs(
             hostname=node_env["HOSTNAME"],
             user=user,
@@ -347,7 +351,10 @@ def _not_running_error(other: str) -> SwarmError:
     return SwarmError(Code.UNAVAILABLE, f"container {short_id(other)}, whose namespace it shares, is not running")
 
 
-def _init_mounts(wanted: bool, features: NodeContainerFeatures) -> tuple[BindMountSpec, ...]:
-    return (
-        (BindMountSpec(str(Path(init_binary_path(features)).resolve()), INIT_TARGET, read_only=True),) if wanted else ()
-    )
+def _init_mounts(wanted: bool) -> tuple[BindMountSpec, ...]:
+    """Return the mount of the init binary. It is looked up each time, since Docker's goes when Docker is removed."""
+    if not wanted:
+        return ()
+    if not (path := locate(INIT, os.environ)):
+        raise precondition(f"on this node, {INIT.name} is missing", Reason.PROGRAM_FAULT)
+    return (BindMountSpec(str(Path(path).resolve()), INIT_TARGET, read_only=True),)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.reasons import Reason
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -148,7 +149,10 @@ class ExecProber:
                 raise _RuntimeUnavailableError(error.code, error.message) from error
             if is_out_of_space(error):
                 raise
-            return ProbeResult(False, f"the check could not be run: {translate_start_error(error).message}")
+            translated = translate_start_error(error)
+            if translated.reason is Reason.PROGRAM_FAULT:
+                raise translated from error
+            return ProbeResult(False, f"the check could not be run: {translated.message}")
         text = f"the check exited with code {exited.status}" if exited.status else ""
         return ProbeResult(exited.status == 0, text, code=exited.status)
 

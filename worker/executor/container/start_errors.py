@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.daemon.containerd import SHIM
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.reasons import Reason
 
 _RUNC_EXEC_PREFIX: Final = r'exec: \\?"(?P<name>[^"\\]+)\\?": '
@@ -48,6 +49,10 @@ _MESSAGES_BY_PATTERN: Final = (
     (r"the path `(?P<name>[^`]+)` (?:exists but it is not executable|is not a regular file)", _NOT_EXECUTABLE),
     (r"open executable: (?:Permission denied|Operation not permitted)", _UNNAMED_NOT_EXECUTABLE),
 )
+# containerd cannot find the shim, or the shim its runtime. The latter resembles runc's error for a missing command.
+_NO_RUNTIME_PATTERN: Final = re.compile(
+    rf'binary not installed \\?"{SHIM}|unable to retrieve OCI runtime error .*{_RUNC_EXEC_PREFIX}executable file not'
+)
 _INVALID_NETNS: Final = "invalid netns path"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
 # Errors about the bundle directory or its direct entries; errors below its rootfs are the container's own. An earlier
@@ -62,7 +67,7 @@ _ERROR_PREFIX_PATTERN: Final = re.compile(
 
 def is_aborted_start_error(error: SwarmError) -> bool:
     """Return whether the error was caused by the leftovers of an earlier start."""
-    return _ABORTED_START_PATTERN.search(error.message) is not None
+    return bool(_ABORTED_START_PATTERN.search(error.message)) and not _NO_RUNTIME_PATTERN.search(error.message)
 
 
 def translate_start_error(error: SwarmError) -> SwarmError:
@@ -72,6 +77,9 @@ def translate_start_error(error: SwarmError) -> SwarmError:
     if is_aborted_start_error(error):
         message = "the container is still blocked by an earlier, aborted start"
         return SwarmError(Code.UNAVAILABLE, message)
+    if match := _NO_RUNTIME_PATTERN.search(error.message):
+        message = f"on this node, containerd cannot find {match['name'] or SHIM}: as root, install it"
+        return precondition(message, Reason.PROGRAM_FAULT)
     if _INVALID_NETNS in error.message:
         return SwarmError(Code.UNAVAILABLE, "the container whose network it shares is not running")
     for pattern, (reason, message) in _MESSAGES_BY_PATTERN:

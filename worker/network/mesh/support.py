@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon import wireguard_go
-from swarmpy.daemon.containerd import which
+from swarmpy.daemon.programs import which
 from swarmpy.errors import precondition
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.mesh import MeshDriver
@@ -35,13 +35,13 @@ def mesh_unsupported_reason(public_addr: str) -> str:
         return "the mesh needs root: run swarmpyd as root"
     if ip_address(public_addr).is_loopback:
         return f"the mesh cannot use the loopback address {public_addr}: start swarmpyd with another --addr"
-    if not which("wg", os.environ.get("PATH", os.defpath)):
+    if not which("wg", os.environ):
         return NO_WG
     return "" if available_driver() is MeshDriver.KERNEL else userspace_unsupported_reason()
 
 
 def userspace_unsupported_reason() -> str:
-    if not wireguard_go.find_program(os.environ):
+    if not which(wireguard_go.PROGRAM, os.environ):
         return NO_DRIVER
     if not TUN_DEVICE.exists():
         return f"the kernel has no WireGuard module, and wireguard-go needs {TUN_DEVICE}: run `modprobe tun`"

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.daemon import containerd
+from swarmpy.daemon import programs as lookup
 from swarmpy.daemon.main import parse
 from swarmpy.daemon.settings import Settings
 from swarmpy.daemon.state import StartupError
@@ -18,7 +19,7 @@ from swarmpy.daemon.state import StartupError
 @pytest.fixture
 def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty PATH, and a machine without a containerd of its own."""
-    monkeypatch.setattr(containerd, "_SBIN", ())
+    monkeypatch.setattr(lookup, "_SBIN", ())
     monkeypatch.setattr(containerd, "_SYSTEM_SOCKET", str(tmp_path / "machine.sock"))
     (tmp_path / "bin").mkdir()
     return tmp_path / "bin"
@@ -36,7 +37,7 @@ def find(programs: Path, asked: str = "", *, root: bool = True) -> containerd.Co
 def test_private_containerd_is_preferred(programs: Path) -> None:
     install(programs, "containerd", "containerd-shim-runc-v2", "runc")
     found = find(programs)
-    assert (found.socket, found.argv, found.missing) == ("/own.sock", [str(programs / "containerd")], "")
+    assert (found.socket, found.argv, found.missing) == ("/own.sock", ["containerd"], "")
     assert found.path == str(programs)
     assert find(programs, "/theirs.sock").socket == "/theirs.sock"
     assert find(programs, "/theirs.sock").argv == []
@@ -49,6 +50,13 @@ def test_system_containerd_is_the_fallback(programs: Path) -> None:
         assert find(programs).socket == str(programs.parent / "machine.sock")
         install(programs, "containerd", "containerd-shim-runc-v2")
         assert find(programs).socket == "/own.sock"
+
+
+def test_a_node_keeps_its_private_containerd_while_programs_are_missing(programs: Path) -> None:
+    with socket.socket(socket.AF_UNIX) as listening:
+        listening.bind(str(programs.parent / "machine.sock"))
+        found = containerd.find("", "/own.sock", {"PATH": str(programs)}, root=True, had_private=True)
+    assert (found.socket, found.argv, found.missing) == ("/own.sock", ["containerd"], "")
 
 
 def test_missing_containerd_is_explained(programs: Path) -> None:

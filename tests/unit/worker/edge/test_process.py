@@ -1,6 +1,13 @@
 """HAProxy's files, and the requests to start and stop it."""
 
+import contextlib
+import socket
+
+import pytest
+from msgspec.structs import replace
+
 from swarmpy.daemon import haproxy
+from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.route import EdgeSpec
 from swarmpy.worker.edge.process import HaproxyProcess
 from tests.support.ports import free_port
@@ -30,3 +37,25 @@ async def test_configuration_changes_with_the_source_address_and_not_with_the_wo
     for source in ("10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.1"):
         await HaproxyProcess(tmp_path, ["127.0.0.1"], sync, source).configure(settings)
     assert texts[0] == texts[1] != texts[2] == texts[3] != texts[4]
+
+
+async def test_a_running_haproxy_is_not_restarted_into_a_missing_program(tmp_path):
+    settings, errors, config = EdgeSpec(http_port=free_port(), https_port=free_port()), [None], haproxy.CONFIG
+
+    async def sync():
+        assert (tmp_path / "run" / config).exists()
+
+    async def find_error():
+        return errors[-1]
+
+    await HaproxyProcess(tmp_path, ["127.0.0.1"], sync, "", find_error).configure(settings)
+    before = (tmp_path / "run" / config).read_text()
+    errors.append(precondition("haproxy is missing"))
+    restarted = HaproxyProcess(tmp_path, ["127.0.0.1"], sync, "", find_error)
+    with contextlib.chdir(restarted.admin_socket.parent), socket.socket(socket.AF_UNIX) as running:
+        running.bind(restarted.admin_socket.name)
+        running.listen()
+        assert await restarted.configure(settings) == []
+        with pytest.raises(SwarmError, match="haproxy is missing"):
+            await restarted.configure(replace(settings, http_port=free_port()))
+    assert (tmp_path / "run" / config).read_text() == before

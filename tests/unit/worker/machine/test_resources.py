@@ -12,12 +12,8 @@ from swarmpy.model.node import Capability
 from swarmpy.worker.machine.resources import (
     capability_bits,
     detect_machine,
-    find_haproxy_defect,
-    haproxy_problem,
     read_docker_resources,
 )
-
-FEATURES = "Feature list : -51DEGREES +LUA +OPENSSL -OPENSSL_AWSLC +PCRE2\n"
 
 
 @pytest.fixture
@@ -35,7 +31,6 @@ def test_capabilities_follow_the_effective_mask(proc: Path) -> None:
     assert machine.may_switch_user
     assert Capability.UPGRADE not in machine.capabilities  # the tests do not run from a release archive
     assert set(machine.missing) == {
-        Capability.EDGE,
         Capability.CONTAINER,
         Capability.NETWORK,
         Capability.ENCRYPTION,
@@ -94,23 +89,9 @@ def test_generic_resources_are_read_from_daemon_json(tmp_path: Path, text: str, 
     assert read_docker_resources(tmp_path) == found
 
 
-@pytest.mark.parametrize(
-    ("output", "defect"),
-    [
-        (f"HAProxy version 2.6.12-1+deb12u4 2026/10/17\n{FEATURES}", ""),
-        (f"HAProxy version 3.0.11\n{FEATURES}", ""),
-        (f"HAProxy version 2.10-dev1\n{FEATURES}", ""),
-        (f"HAProxy version 2.4.24-0ubuntu0.22.04.1\n{FEATURES}", "is version 2.4"),
-        ("HA-Proxy version 1.8.27 2020/11/06\n", "is version 1.8"),
-        (f"HAProxy version 2.8.5\n{FEATURES.replace('+LUA', '-LUA')}", "was built without Lua"),
-        ("", "does not report its version with -vv"),
-    ],
-)
-def test_version_and_features(output, defect):
-    assert find_haproxy_defect(output) == defect
-
-
-def test_a_program_that_cannot_be_run_is_a_problem_with_a_fix(tmp_path):
-    problem = haproxy_problem(str(tmp_path / "haproxy"))
-    assert "cannot be run" in problem
-    assert "install HAProxy 2.6 or later" in problem
+def test_the_capabilities_for_routes_follow_haproxy(proc: Path) -> None:
+    (proc / "self/status").write_text("CapEff:\t0000000000000000\n")
+    machine = detect_machine({}, proc=proc)
+    assert machine.with_routes("").capabilities - machine.capabilities == {Capability.EDGE, Capability.ROUTE_OPTIONS}
+    assert machine.with_routes("no HAProxy").capabilities == machine.capabilities
+    assert machine.with_routes("no HAProxy").missing[Capability.EDGE] == "no HAProxy"

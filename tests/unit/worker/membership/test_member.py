@@ -30,8 +30,11 @@ from tests.support.task_host_process import remove_cgroups
 from tests.support.worker_parts import PlainDialer, WorkerParts
 
 
-class FakeMachine:
+class FakePrograms:
     haproxy_problem = ""
+
+    def __init__(self) -> None:
+        self.is_checked = asyncio.Event()
 
 
 class FakeRebooter:
@@ -45,7 +48,7 @@ class FakeTaskRuntime:
 
     parts: WorkerParts
     mesh: MeshController
-    machine: FakeMachine = field(default_factory=FakeMachine)
+    programs: FakePrograms = field(default_factory=FakePrograms)
     rebooter: FakeRebooter = field(default_factory=FakeRebooter)
     networks: None = None
     api: None = None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.reasons import Reason
 from swarmpy.worker.executor.container.start_errors import translate_start_error
 
 LAYERS = (
@@ -69,3 +70,24 @@ def test_rollback_of_an_earlier_start_is_retryable(said: str) -> None:
 def test_missing_container_file_is_not_retryable() -> None:
     lacking = f"error mounting: stat {PLACE}/rootfs/data: no such file or directory"
     assert not translate_start_error(SwarmError(Code.INTERNAL, lacking)).retryable
+
+
+@pytest.mark.parametrize(
+    ("text", "program"),
+    [
+        (
+            f"OCI runtime create failed: unable to retrieve OCI runtime error (open {PLACE}/log.json: no such file or "
+            'directory): exec: "runc": executable file not found in $PATH: unknown',
+            "runc",
+        ),
+        (
+            'failed to start shim: failed to resolve runtime path: runtime "io.containerd.runc.v2" binary not '
+            'installed "containerd-shim-runc-v2": file does not exist: unknown',
+            "containerd-shim-runc-v2",
+        ),
+    ],
+)
+def test_a_missing_runtime_is_the_nodes_fault(text, program):
+    failure = translate_start_error(SwarmError(Code.INTERNAL, text))
+    assert failure.reason is Reason.PROGRAM_FAULT
+    assert f"on this node, containerd cannot find {program}:" in failure.message

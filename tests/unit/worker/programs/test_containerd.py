@@ -1,0 +1,58 @@
+"""When containerd is restarted for an upgrade, and when it is a fault."""
+
+from dataclasses import replace
+
+import pytest
+
+from swarmpy.worker.programs.containerd import STOPPED_AFTER_S, ContainerdObservation, ContainerdUpgradePolicy
+from swarmpy.worker.programs.running import ProcessState
+
+UPGRADED = ContainerdObservation(ProcessState.OUTDATED, files="2.1")
+
+
+@pytest.fixture
+def policy():
+    return ContainerdUpgradePolicy("/own.sock", is_own=True)
+
+
+def test_it_restarts_once_after_the_files_have_stopped_changing(policy):
+    assert not policy.observe(replace(UPGRADED, files="half copied"), 0)
+    assert not policy.observe(UPGRADED, 1)
+    assert policy.observe(UPGRADED, 2)
+    policy.record_restart()
+    assert not policy.observe(UPGRADED, 3)
+    assert not policy.is_waiting
+
+
+@pytest.mark.parametrize("obstacle", [{"is_installing": True}, {"are_files_usable": False}])
+def test_it_keeps_running_during_an_installation_and_beside_a_broken_program(policy, obstacle):
+    assert not any(policy.observe(replace(UPGRADED, **obstacle), now_s) for now_s in (0, 1, 3600))
+    assert policy.fault is None
+    assert policy.observe(UPGRADED, 3601)
+
+
+def test_another_programs_containerd_is_never_restarted():
+    policy = ContainerdUpgradePolicy("/run/containerd/containerd.sock", is_own=False)
+    assert not any(policy.observe(UPGRADED, now_s, has_failed_start=True) for now_s in (0, 1, 3600))
+    assert policy.fault.action == "restart the containerd that serves /run/containerd/containerd.sock"
+
+
+def test_a_failed_start_is_a_fault_only_while_containerd_is_outdated(policy):
+    current = ContainerdObservation(ProcessState.CURRENT)
+    policy.observe(current, 0, has_failed_start=True)
+    policy.observe(UPGRADED, 1)
+    assert policy.fault is None
+    policy.observe(UPGRADED, 2, has_failed_start=True)
+    policy.observe(UPGRADED, 3)
+    assert policy.fault.uses == ("containers",)
+    policy.observe(current, 4)
+    assert policy.fault is None
+
+
+def test_a_short_stop_is_no_fault(policy):
+    stopped = ContainerdObservation(ProcessState.STOPPED)
+    policy.observe(stopped, 0)
+    policy.observe(stopped, STOPPED_AFTER_S - 1)
+    assert policy.fault is None
+    policy.observe(stopped, STOPPED_AFTER_S)
+    assert policy.fault.problem == "is not running"

@@ -1,0 +1,90 @@
+"""When a node restarts its containerd to take up an upgrade, and when the running containerd is a fault. Pure.
+
+containerd outlives swarmpyd, but starts the installed shim for each container. After an upgrade the old containerd may
+therefore be unable to start any. A restart affects no container, since each depends only on its own shim.
+
+    time  event                                         decision
+     0    apt replaces containerd and its shim          wait: the package manager is at work
+     7    a container crashes, and its successor fails  a fault, so that no version is blamed
+    40    apt ends                                      restart, since the new files have not changed for one check
+    41    the new containerd listens                    no fault
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from swarmpy.model.host_programs import ProgramFault, ProgramUse
+from swarmpy.worker.programs.running import ProcessState
+
+STOPPED_AFTER_S: Final = 15.0
+"""How long containerd may be stopped before that is a fault. A task gives up on its node after twice as long."""
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerdObservation:
+    """The result of one check.
+
+    Attributes:
+        files: identifies the installed containerd, shim and runtime.
+        are_files_usable: all of those run.
+        is_installing: the package manager is at work.
+    """
+
+    state: ProcessState
+    files: object = None
+    are_files_usable: bool = True
+    is_installing: bool = False
+
+
+class ContainerdUpgradePolicy:
+    """Decides from a series of observations. It never asks for the restart of a containerd that is not the node's own.
+
+    Attributes:
+        fault: why the running containerd cannot start containers; None if it can.
+        is_waiting: a restart is due soon, so the next check should not take long.
+    """
+
+    def __init__(self, socket: str, *, is_own: bool) -> None:
+        self._socket, self._is_own = socket, is_own
+        self._previous = ContainerdObservation(ProcessState.CURRENT)
+        self._stopped_since_s: float | None = None
+        self._restarted_for: object = None
+        self._has_failed_start = False
+        self.fault: ProgramFault | None = None
+        self.is_waiting = False
+
+    def observe(self, observation: ContainerdObservation, now_s: float, *, has_failed_start: bool = False) -> bool:
+        """Record an observation, and return whether to restart containerd now.
+
+        Args:
+            has_failed_start: a container has just failed to start, for another reason than its command.
+        """
+        previous, self._previous = self._previous, observation
+        is_outdated = observation.state is ProcessState.OUTDATED
+        self._has_failed_start = is_outdated and (self._has_failed_start or has_failed_start)
+        if observation.state is not ProcessState.STOPPED:
+            self._stopped_since_s = None
+        elif self._stopped_since_s is None:
+            self._stopped_since_s = now_s
+        self.fault = self._find_fault(now_s)
+        is_new = observation.files != self._restarted_for  # a second restart would not help
+        self.is_waiting = self._is_own and is_outdated and observation.are_files_usable and is_new
+        return self.is_waiting and not observation.is_installing and observation.files == previous.files
+
+    def record_restart(self) -> None:
+        self._restarted_for = self._previous.files
+
+    def _find_fault(self, now_s: float) -> ProgramFault | None:
+        other = f"the containerd that serves {self._socket}"
+        if self._stopped_since_s is not None and now_s - self._stopped_since_s >= STOPPED_AFTER_S:
+            problem = "is not running"
+            action = "find the cause in `journalctl -u swarmpyd`" if self._is_own else f"start {other}"
+        elif self._has_failed_start:
+            problem = "was replaced while it was running, and cannot start containers until it restarts"
+            finish = "let the package manager finish, after which the node restarts containerd"
+            action = finish if self._is_own else f"restart {other}"
+        else:
+            return None
+        return ProgramFault("containerd", problem, (ProgramUse.CONTAINERS,), action=action)

@@ -1,0 +1,108 @@
+"""Whether an installed program works. It is run only when it may have changed, so an idle node starts no process."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from swarmpy.aio.processes import run_process
+from swarmpy.daemon.programs import which
+from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault
+from swarmpy.model.task import sanitize_text
+from swarmpy.worker.machine.transient_errors import is_shortage
+from swarmpy.worker.programs import packages
+from swarmpy.worker.programs.table import Program
+
+TEST_TIMEOUT_S: Final = 30.0
+
+_LIBRARY_CACHE: Final = "/etc/ld.so.cache"
+"""Package managers rewrite this file whenever a library changes, which can break a program that has not changed."""
+_PACKAGED_DIRECTORIES: Final = ("/usr/bin", "/usr/sbin", "/bin", "/sbin")
+_MAX_OUTPUT_LENGTH: Final = 200
+
+
+class InstalledProgram:
+    """The state of one program's file.
+
+    Attributes:
+        path: empty if the program is missing.
+        fault: what is wrong with it; None if it works.
+        is_broken: it exists but does not run. Its repair may leave no trace in the fingerprint.
+        fingerprint: identifies the files that were last tested; None before the first test.
+    """
+
+    def __init__(self, program: Program, environ: Mapping[str, str]) -> None:
+        self.program, self._environ = program, environ
+        self.path = ""
+        self.fault: ProgramFault | None = None
+        self.is_broken = False
+        self.fingerprint: object = None
+
+    @property
+    def has_changed(self) -> bool:
+        return _fingerprint(self._locate()) != self.fingerprint
+
+    async def test(self) -> None:
+        """Find the program and run it. If the machine is short of resources for that, the last result stays."""
+        program, path = self.program, self._locate()
+        fingerprint = _fingerprint(path)
+        outcome = await self._run(path) if path else ("is missing", "")
+        if outcome is None:
+            return
+        problem, output = outcome
+        if problem:
+            is_known = self.fault is not None and fingerprint == self.fingerprint
+            fault = self.fault if is_known else await self._with_repair(path, problem)
+        elif program.find_defect is not None and (defect := program.find_defect(output)):
+            fault = ProgramFault(program.name, defect, program.uses, action=f"install {program.requirement}")
+        else:
+            fault = None
+        self.path, self.fault, self.fingerprint = path, fault, fingerprint
+        self.is_broken = bool(path and problem)
+
+    def _locate(self) -> str:
+        return locate(self.program, self._environ)
+
+    async def _run(self, path: str) -> tuple[str, str] | None:
+        """Return why the program does not run, or an empty string, and its output; None if the test is inconclusive."""
+        try:
+            result = await run_process(path, *self.program.test_arguments, timeout_s=TEST_TIMEOUT_S)
+        except TimeoutError:
+            return f"does not finish `{' '.join((path, *self.program.test_arguments))}`", ""
+        except OSError as error:
+            return None if is_shortage(error) else (f"does not run ({path}: {error.strerror})", "")
+        if result.returncode == -signal.SIGKILL:  # as by the OOM killer
+            return None
+        if result.returncode:
+            detail = sanitize_text(result.stderr.decode(errors="replace")[:_MAX_OUTPUT_LENGTH])
+            return f"does not run ({detail or f'{path} ends with status {result.returncode}'})", ""
+        return "", result.stdout.decode(errors="replace")
+
+    async def _with_repair(self, path: str, problem: str) -> ProgramFault:
+        program = self.program
+        if not program.package:
+            return ProgramFault(program.name, problem, program.uses, action=f"install {program.name} again")
+        is_shared = not CONTAINERD_USES.isdisjoint(program.uses)  # Debian's packages would replace Docker's
+        owner = await packages.find_owner(Path(program.name).name) if is_shared else ""
+        is_unpackaged = bool(path) and str(Path(path).parent) not in _PACKAGED_DIRECTORIES
+        action = f"delete {path}" if is_unpackaged else ""
+        return ProgramFault(program.name, problem, program.uses, owner or program.package, action)
+
+
+def locate(program: Program, environ: Mapping[str, str]) -> str:
+    """Return the path of a program, or an empty string if it is not installed."""
+    return next(filter(None, (which(name, environ) for name in program.candidates or (program.name,))), "")
+
+
+def _fingerprint(path: str) -> object:
+    return (path, _file_identity(path), _file_identity(_LIBRARY_CACHE)) if path else ()
+
+
+def _file_identity(path: str) -> tuple[int, ...]:
+    try:
+        status = Path(path).stat()
+    except OSError:
+        return ()
+    return status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns

@@ -1,0 +1,229 @@
+"""The one owner of the question "which of this node's programs are unusable right now?"."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.clock import Clock
+from swarmpy.daemon import haproxy
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.files import make_directory, write_atomic
+from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault, describe_faults, describe_repair
+from swarmpy.reasons import Reason
+from swarmpy.worker.containerd.instance import ContainerdInstance
+from swarmpy.worker.programs import packages, table
+from swarmpy.worker.programs.containerd import ContainerdObservation, ContainerdUpgradePolicy
+from swarmpy.worker.programs.installed import InstalledProgram
+from swarmpy.worker.programs.running import ProcessState, inspect_process
+from swarmpy.worker.programs.table import Program
+
+CHECK_INTERVAL_S: Final = 5.0
+UPGRADE_CHECK_INTERVAL_S: Final = 1.0
+"""The interval while containerd waits for its restart, or has just had it."""
+MARK_RETRY_S: Final = 60.0
+KNOWN_PROGRAMS_FILE: Final = "worker/known-programs"
+"""Lists the programs that the node has had. The absence of an optional program is a fault only if it is listed."""
+
+NO_HAPROXY: Final = "HAProxy is not installed, so this node serves no routes (Debian package: haproxy)"
+
+_OUTDATED_HAPROXY: Final = ProgramFault(
+    "haproxy",
+    "was updated, and the old version keeps serving until it is restarted",
+    action="run `swarmpy system restart-haproxy` when its open connections may be cut",
+)
+_log: Final = structlog.get_logger()
+
+
+class ProgramMonitor:
+    """Watches the host's programs, and has the node's own containerd restarted after an upgrade.
+
+    Attributes:
+        faults: the current faults, once `is_checked` is set.
+        can_serve_routes: HAProxy is usable, or is still running.
+    """
+
+    def __init__(
+        self,
+        programs: Sequence[Program],
+        state_dir: Path,
+        containerd: ContainerdInstance | None,
+        restart_containerd: Callable[[], Awaitable[None]],
+        clock: Clock,
+        environ: Mapping[str, str] = os.environ,
+    ) -> None:
+        """
+        Args:
+            programs: includes HAProxy.
+            containerd: None on a node without containers.
+        """
+        self._installed = {program.name: InstalledProgram(program, environ) for program in programs}
+        self._known_path, self._haproxy_socket = state_dir / KNOWN_PROGRAMS_FILE, state_dir / "run" / haproxy.SOCKET
+        self._known = _read_names(self._known_path)
+        self._containerd_socket = None if containerd is None else containerd.socket
+        is_own = containerd is not None and containerd.private
+        self._containerd = ContainerdUpgradePolicy(str(self._containerd_socket), is_own=is_own)
+        self._restart_containerd, self._clock = restart_containerd, clock
+        self._retested_s: dict[str, float] = {}
+        self._marking_fault: ProgramFault | None = None
+        self._lock = asyncio.Lock()
+        self._changed = asyncio.Event()
+        self.is_checked = asyncio.Event()
+        self.faults: tuple[ProgramFault, ...] = ()
+        self.can_serve_routes = False
+
+    @property
+    def routes_problem(self) -> str:
+        """Why the node cannot serve routes, with the fix; empty if it can."""
+        return "" if self.can_serve_routes else self.haproxy_problem or NO_HAPROXY
+
+    @property
+    def haproxy_problem(self) -> str:
+        """Like `routes_problem`, but empty if HAProxy is not installed, which may be the admin's choice."""
+        faults = self._faults_for(table.HAPROXY.uses)
+        is_unusable = faults and not self.can_serve_routes and self._installed[table.HAPROXY.name].path
+        return explain_faults(faults) if is_unusable else ""
+
+    async def run(self) -> None:
+        """Check the programs until cancelled."""
+        while True:
+            await self._check([installed for installed in self._installed.values() if installed.is_broken])
+            await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S if self._containerd.is_waiting else CHECK_INTERVAL_S)
+
+    async def keep_packages(self) -> None:
+        """Protect the programs' packages from `apt-get autoremove`, at first and whenever a program changes."""
+        await self.is_checked.wait()
+        marked = None
+        while True:
+            files = [installed.fingerprint for installed in self._installed.values()]
+            if (files != marked or self._marking_fault is not None) and not packages.is_busy():
+                marked, self._marking_fault = files, await packages.keep_installed()
+            await self._clock.sleep(CHECK_INTERVAL_S if self._marking_fault is None else MARK_RETRY_S)
+
+    async def wait_for_change(self) -> None:
+        """Wait until `faults` or `can_serve_routes` changes."""
+        await self._changed.wait()
+
+    async def find_error(self, uses: Collection[str]) -> SwarmError | None:
+        """Return the error for work that needs programs for these uses, if one is unusable. It is usually immediate."""
+        if any(installed.has_changed for installed in self._installed_for(uses)):
+            await self._check(())
+        return self._error_for(uses)
+
+    async def diagnose(self, uses: Collection[str], *, has_failed_start: bool = False) -> SwarmError | None:
+        """Like `find_error`, after such work has failed. The programs are tested again even if they look unchanged."""
+        now_s, suspects = self._clock.monotonic(), []
+        for installed in self._installed_for(uses):
+            if now_s >= self._retested_s.get(installed.program.name, now_s):
+                self._retested_s[installed.program.name] = now_s + CHECK_INTERVAL_S  # a crash loop fails more often
+                suspects.append(installed)
+        await self._check(suspects, has_failed_start=has_failed_start)
+        return self._error_for(uses)
+
+    def _installed_for(self, uses: Collection[str]) -> list[InstalledProgram]:
+        return [installed for installed in self._installed.values() if not set(uses).isdisjoint(installed.program.uses)]
+
+    def _faults_for(self, uses: Collection[str]) -> list[ProgramFault]:
+        return [fault for fault in self.faults if any(use in uses for use in fault.uses)]
+
+    def _error_for(self, uses: Collection[str]) -> SwarmError | None:
+        faults = self._faults_for(uses)
+        return precondition(explain_faults(faults), Reason.PROGRAM_FAULT) if faults else None
+
+    async def _check(self, suspects: Collection[InstalledProgram], *, has_failed_start: bool = False) -> None:
+        """Test the programs that have changed and the suspects, look at the running ones, and update the faults."""
+        async with self._lock:
+            due = [
+                installed for installed in self._installed.values() if installed in suspects or installed.has_changed
+            ]
+            await asyncio.gather(*(installed.test() for installed in due))
+            await self._check_containerd(has_failed_start=has_failed_start)
+            installed_haproxy = self._installed[table.HAPROXY.name]
+            haproxy_state = await asyncio.to_thread(inspect_process, self._haproxy_socket, installed_haproxy.path)
+            is_haproxy_running = haproxy_state is not ProcessState.STOPPED
+            present = {name for name, installed in self._installed.items() if installed.path}
+            await self._remember(present | ({table.HAPROXY.name} if is_haproxy_running else set()))
+            faults = tuple(self._find_faults())
+            if installed_haproxy.fault is None and haproxy_state is ProcessState.OUTDATED:
+                faults += (_OUTDATED_HAPROXY,)
+            self._publish(faults, can_serve_routes=installed_haproxy.fault is None or is_haproxy_running)
+
+    async def _check_containerd(self, *, has_failed_start: bool) -> None:
+        if self._containerd_socket is None:
+            return
+        own, needed = self._installed.get(table.CONTAINERD.name), self._installed_for(CONTAINERD_USES)
+        state = await asyncio.to_thread(inspect_process, self._containerd_socket, "" if own is None else own.path)
+        observation = ContainerdObservation(
+            state,
+            files=[installed.fingerprint for installed in needed],
+            are_files_usable=all(installed.fault is None for installed in needed),
+            is_installing=state is ProcessState.OUTDATED and packages.is_busy(),
+        )
+        if not self._containerd.observe(observation, self._clock.monotonic(), has_failed_start=has_failed_start):
+            return
+        try:
+            await self._restart_containerd()
+        except SwarmError as error:  # swarmpyd is down, and the next check asks again
+            _log.warning("containerd_restart_failed", error=error.message)
+        else:
+            _log.info("containerd_restarted", reason="its program was replaced")
+            self._containerd.record_restart()
+
+    def _find_faults(self) -> Iterator[ProgramFault]:
+        """Yield a fault for each unusable program. If containerd's file is at fault, that explains its process too."""
+        process_fault = self._containerd.fault
+        for name, installed in self._installed.items():
+            fault = installed.fault
+            if fault is not None and process_fault is not None and name == process_fault.program:
+                fault, process_fault = replace(fault, uses=(*fault.uses, *process_fault.uses)), None
+            if fault is not None and (installed.program.is_required or name in self._known):
+                yield fault
+        yield from filter(None, (process_fault, self._marking_fault))
+
+    async def _remember(self, names: set[str]) -> None:
+        if names <= self._known:
+            return
+        self._known |= names
+        try:
+            make_directory(self._known_path.parent)
+            await asyncio.to_thread(
+                write_atomic, self._known_path, "\n".join(sorted(self._known)).encode(), durable=False
+            )
+        except SwarmError as error:  # the disk is full, and the next worker tries again
+            _log.warning("known_programs_write_failed", error=error.message)
+
+    def _publish(self, faults: tuple[ProgramFault, ...], *, can_serve_routes: bool) -> None:
+        self.is_checked.set()
+        if (faults, can_serve_routes) == (self.faults, self.can_serve_routes):
+            return
+        for fault in faults:
+            if fault not in self.faults:
+                level = _log.warning if fault.program in self._known else _log.info
+                level("program_fault", program=fault.program, problem=fault.problem)
+        for program in {fault.program for fault in self.faults} - {fault.program for fault in faults}:
+            _log.info("program_repaired", program=program)
+        self.faults, self.can_serve_routes = faults, can_serve_routes
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    def warnings(self) -> list[str]:
+        """Return a message for each fault. An optional feature's program that the node has never had needs none."""
+        faults = (fault for fault in self.faults if fault.program in self._known or fault.uses != table.INIT.uses)
+        return [explain_faults([fault]) for fault in faults]
+
+
+def explain_faults(faults: Sequence[ProgramFault]) -> str:
+    return f"on this node, {describe_faults(faults)}: as root, {describe_repair(faults)}"
+
+
+def _read_names(path: Path) -> set[str]:
+    try:
+        return set(path.read_text(errors="replace").splitlines())
+    except FileNotFoundError:
+        return set()
