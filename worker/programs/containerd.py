@@ -8,6 +8,9 @@ therefore be unable to start any. A restart affects no container, since each dep
      7    a container crashes, and its successor fails  a fault, so that no version is blamed
     40    apt ends                                      restart, since the new files have not changed for one check
     41    the new containerd listens                    no fault
+
+A downgrade is left to the next reboot: containerd 1.7 cannot talk to the shims of containerd 2, and kills their
+containers. That happens when Debian's package replaces Docker's.
 """
 
 from __future__ import annotations
@@ -30,19 +33,21 @@ class ContainerdObservation:
         files: identifies the installed containerd, shim and runtime.
         are_files_usable: all of those run.
         is_installing: the package manager is at work.
+        is_downgrade: the installed containerd is of an earlier release than the running one.
     """
 
     state: ProcessState
     files: object = None
     are_files_usable: bool = True
     is_installing: bool = False
+    is_downgrade: bool = False
 
 
 class ContainerdUpgradePolicy:
     """Decides from a series of observations. It never asks for the restart of a containerd that is not the node's own.
 
     Attributes:
-        fault: why the running containerd cannot start containers; None if it can.
+        fault: why the running containerd cannot start containers, or needs a reboot; None if all is well.
         is_waiting: a restart is due soon, so the next check should not take long.
     """
 
@@ -70,7 +75,8 @@ class ContainerdUpgradePolicy:
             self._stopped_since_s = now_s
         self.fault = self._find_fault(now_s)
         is_new = observation.files != self._restarted_for  # a second restart would not help
-        self.is_waiting = self._is_own and is_outdated and observation.are_files_usable and is_new
+        is_safe = self._is_own and observation.are_files_usable and not observation.is_downgrade
+        self.is_waiting = is_outdated and is_new and is_safe
         return self.is_waiting and not observation.is_installing and observation.files == previous.files
 
     def record_restart(self) -> None:
@@ -81,6 +87,10 @@ class ContainerdUpgradePolicy:
         if self._stopped_since_s is not None and now_s - self._stopped_since_s >= STOPPED_AFTER_S:
             problem = "is not running"
             action = "find the cause in `journalctl -u swarmpyd`" if self._is_own else f"start {other}"
+        elif self._previous.is_downgrade:
+            problem = "was downgraded, and the earlier release cannot take over the running containers"
+            uses = (ProgramUse.CONTAINERS,) if self._has_failed_start else ()
+            return ProgramFault("containerd", problem, uses, action="reboot the node when its tasks may restart")
         elif self._has_failed_start:
             problem = "was replaced while it was running, and cannot start containers until it restarts"
             finish = "let the package manager finish, after which the node restarts containerd"

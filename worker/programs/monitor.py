@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -21,7 +22,7 @@ from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import packages, table
 from swarmpy.worker.programs.containerd import ContainerdObservation, ContainerdUpgradePolicy
 from swarmpy.worker.programs.installed import InstalledProgram
-from swarmpy.worker.programs.running import ProcessState, inspect_process
+from swarmpy.worker.programs.running import ProcessState, inspect_process, is_downgrade
 from swarmpy.worker.programs.table import Program
 
 CHECK_INTERVAL_S: Final = 5.0
@@ -72,6 +73,7 @@ class ProgramMonitor:
         self._restart_containerd, self._clock = restart_containerd, clock
         self._retested_s: dict[str, float] = {}
         self._marking_fault: ProgramFault | None = None
+        self._is_downgrade: dict[object, bool] = {}  # for the latest installed files
         self._lock = asyncio.Lock()
         self._changed = asyncio.Event()
         self.is_checked = asyncio.Event()
@@ -159,12 +161,18 @@ class ProgramMonitor:
             return
         own, needed = self._installed.get(table.CONTAINERD.name), self._installed_for(CONTAINERD_USES)
         state = await asyncio.to_thread(inspect_process, self._containerd_socket, "" if own is None else own.path)
-        observation = ContainerdObservation(
-            state,
-            files=[installed.fingerprint for installed in needed],
-            are_files_usable=all(installed.fault is None for installed in needed),
-            is_installing=state is ProcessState.OUTDATED and packages.is_busy(),
-        )
+        files = tuple(installed.fingerprint for installed in needed)
+        observation = ContainerdObservation(state, files, all(installed.fault is None for installed in needed))
+        if own is not None and state is ProcessState.OUTDATED and observation.are_files_usable:
+            try:
+                if files not in self._is_downgrade:
+                    self._is_downgrade = {files: await is_downgrade(self._containerd_socket, own.path)}
+            except OSError as error:  # the next check compares them again
+                _log.warning("containerd_version_unknown", error=str(error))
+                return
+            observation = dataclasses.replace(
+                observation, is_installing=packages.is_busy(), is_downgrade=self._is_downgrade[files]
+            )
         if not self._containerd.observe(observation, self._clock.monotonic(), has_failed_start=has_failed_start):
             return
         try:

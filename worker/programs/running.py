@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import enum
 import filecmp
+import re
 import socket
 import struct
 from pathlib import Path
 from typing import Final
 
+from swarmpy.aio.processes import run_process
+from swarmpy.model.version_order import version_key
+from swarmpy.worker.programs.installed import TEST_TIMEOUT_S
+
+_MINOR_RELEASE: Final = re.compile(rb" v?(\d+\.\d+)\.")
 _CREDENTIALS: Final = struct.Struct("3i")  # PID, UID and GID
 
 
@@ -33,6 +39,18 @@ def inspect_process(socket_path: Path, installed: str) -> ProcessState:
         return ProcessState.OUTDATED if _is_outdated(Path(f"/proc/{pid}/exe"), installed) else ProcessState.CURRENT
     except OSError:  # it has just exited, or its PID is unknown
         return ProcessState.CURRENT
+
+
+async def is_downgrade(socket_path: Path, installed: str) -> bool:
+    """Return whether the installed program is of an earlier minor release than the process that listens on a socket.
+
+    Raises:
+        OSError: one of the two cannot be run.
+    """
+    programs = (installed, f"/proc/{_listener_pid(socket_path)}/exe")
+    results = [await run_process(program, "--version", timeout_s=TEST_TIMEOUT_S) for program in programs]
+    new, old = (_MINOR_RELEASE.search(result.stdout) for result in results)
+    return bool(new and old and version_key(new[1].decode()) < version_key(old[1].decode()))
 
 
 def _listener_pid(socket_path: Path) -> int | None:

@@ -202,7 +202,6 @@ class ContainerSubsystem:
             node: returns the current node details that are exposed to tasks.
             tasks: returns this node's service tasks and standalone containers.
             processes: runs slow operations on a container's files.
-            identity: returns the node's identity, or None outside a cluster.
         """
         self.client = ContainerdConnection.connect(socket, containerd_namespace(state_dir))
         self.peers = ImagePeers(self.client, managers, identity)
@@ -210,8 +209,7 @@ class ContainerSubsystem:
         self.volume_drivers = VolumeDrivers(tuple(map(Path, file.volume_plugins)), clock, on_volume_change)
         self.volume_mounts = self._make_volume_mounts(VolumeStore(state_dir, clock, on_volume_change))
         self.volume_catalog = self._make_catalog(VolumeUsageReader(self.client.containers, tasks, node), clock)
-        self.processes, self.programs, self._node = processes, programs, node
-        self.rootfs = RootfsAccess(state_dir / "run" / "rootfs", processes)
+        self.processes, self._node, self.rootfs = processes, node, RootfsAccess(state_dir / "run" / "rootfs", processes)
         directories = TaskDirectories(state_dir / "tasks")
         self.preparer = self._make_preparer(state_dir, networks, files, node, cgroups, file)
         relief = FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks)

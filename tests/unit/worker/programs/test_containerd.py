@@ -49,6 +49,11 @@ def test_a_failed_start_is_a_fault_only_while_containerd_is_outdated(policy):
     assert policy.fault is None
 
 
+def test_a_downgrade_waits_for_a_reboot(policy):
+    assert not any(policy.observe(replace(UPGRADED, is_downgrade=True), now_s) for now_s in (0, 1, 3600))
+    assert (policy.fault.uses, policy.fault.action) == ((), "reboot the node when its tasks may restart")
+
+
 def test_a_short_stop_is_no_fault(policy):
     stopped = ContainerdObservation(ProcessState.STOPPED)
     policy.observe(stopped, 0)
