@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster.network import can_make_namespaces
-from swarmpy.dashboard.rendering import XTERM_FILE
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 
@@ -108,6 +107,12 @@ def postgresql_programs() -> Path | None:
     return max((path.parent for path in Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None)
 
 
+def _has_xterm() -> bool:
+    from swarmpy.dashboard.rendering import XTERM_FILE  # the dashboard would slow down the start of every test run
+
+    return XTERM_FILE.exists()
+
+
 def _has_history() -> bool:
     first_release = "a12943c"
     return _succeeds("git", "cat-file", "-e", f"{first_release}^{{commit}}")
@@ -175,7 +180,7 @@ NEEDS: Final = {
     "ufw": Need(Source.APT, "ufw", ("ufw",), includes=("iptables", "nftables", "sysctl")),
     "wg": _apt("wireguard-tools", "wg"),
     "wireguard-go": Need(Source.APT, "wireguard-go", ("wireguard-go",), includes=("wg", "tun")),
-    "xterm.js": Need(Source.BUILD, "npm on PATH", probe=XTERM_FILE.exists),
+    "xterm.js": Need(Source.BUILD, "npm on PATH", probe=_has_xterm),
     "zstd": _apt("zstd", "zstd"),
     # Kernel features
     "fuse": _kernel("FUSE", Path("/dev/fuse").exists),
