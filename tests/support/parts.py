@@ -12,39 +12,56 @@ E2E: Final = "tests/e2e/"
 PARTS: Final = ("in-process", "quick", "quick-timed", "rest", "rest-timed")
 
 QUICK: Final = {
-    "Deploys": ("test_stack_releases.py", "test_zero_downtime.py"),
-    "Rollbacks": ("test_verdicts.py",),
-    "HTTPS": ("test_acme_orders.py", "test_route_commands.py"),
+    "Deploys": ("test_stack_releases.py", "test_swarm_images.py"),
+    "Rollbacks": ("test_bad_updates.py", "test_canary.py"),
+    "HTTPS": ("test_acme_orders.py", "test_routes_containers.py"),
     "Secrets": ("test_secrets.py",),
-    "Data": ("test_image_backups.py",),
-    "Servers": ("test_mesh_capture.py",),
-    "Monitoring": ("test_stats.py",),
+    "Data": ("test_data_questions.py", "test_missing_data.py"),
+    "Servers": ("test_guide.py", "test_mesh_capture.py"),
+    "Monitoring": ("test_alerts.py", "test_kept_logs.py"),
     "Teams": ("test_audit.py",),
+    "Adoption": ("test_adopt_compose.py",),
+    "Autoscaling": ("test_autoscaling.py",),
+    "Docker's CLI": ("test_mounts.py",),
+    "Failover": ("test_self_healing.py", "test_unreachable_node.py"),
+    "Networks": ("test_container_networks.py", "test_service_discovery.py"),
 }
 """The end-to-end modules of `make test`, by capability. Each row of the README's "What it does" has an entry."""
 
 TIMED: Final = frozenset(
     {
         # Raft elections
+        "test_acme.py",
         "test_alerts.py",
         "test_canary.py",
         "test_cluster.py",
+        "test_host_problems.py",
         "test_hung_disk.py",
         "test_managers.py",
         "test_managers_address_change.py",
         "test_managers_cut_link.py",
         "test_managers_join.py",
         "test_networks.py",
+        "test_node_reboot.py",
+        "test_routes_serving.py",
         "test_stats.py",
+        "test_tunnels.py",
+        "test_user_port.py",
         # Heartbeats and lost nodes
+        "test_image_backups.py",
         "test_lost_node_connections.py",
         "test_node_ping.py",
+        "test_overlay_faults.py",
         "test_recovery.py",
         "test_self_healing.py",
         "test_service_modes.py",
         "test_unreachable_node.py",
-        # Grace periods
+        # Grace periods, deadlines and lifetimes
+        "test_autoscaling.py",
+        "test_bad_updates.py",
+        "test_certificates_expired.py",
         "test_restart_grace.py",
+        "test_worker_lifecycle.py",
     }
 )
 """The end-to-end modules that depend on real timers. Few run at a time, and nothing else runs beside them."""
