@@ -34,7 +34,7 @@ from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.delivery import AlertDelivery
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.alerts.loop import AlertLoop
-from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images
+from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images, has_vanished
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
@@ -187,7 +187,6 @@ class Manager:
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
         )
-        self._logins = RegistryLoginMonitor(self._store, clock, partial(find_denied_images, settings.state_dir))
         self._alerts, self._alert_delivery = self._create_alert_loops()
         self._broker = LogBroker(self._dispatcher, random_bytes)
         self._tunnels = TunnelRegistry(random_bytes)
@@ -240,12 +239,18 @@ class Manager:
             failure_handler.wait_for_disk_space,
         )
 
+    @cached_property
+    def _logins(self) -> RegistryLoginMonitor:
+        state_dir = self._settings.state_dir
+        checks = (partial(find_denied_images, state_dir), partial(has_vanished, state_dir))
+        return RegistryLoginMonitor(self._store, self._clock, *checks)
+
     def _create_alert_loops(self) -> tuple[AlertLoop, AlertDelivery]:
         store, clock, failures = self._store, self._clock, self._loop_failures
         sources = (self._stats.reports, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
         probes = (self._stats.peer_faults, self._stats.clock_offsets, self._logins.denied_pulls)
         return (
-            AlertLoop(store, clock, self._random_bytes, *sources, failures, *probes),
+            AlertLoop(store, clock, self._random_bytes, *sources, failures, *probes, self._logins.vanished_images),
             AlertDelivery(store, clock, HttpWebhookSender(os.environ), self._raft.read_barrier, failures),
         )
 

@@ -33,6 +33,7 @@ class Reason(enum.StrEnum):
     COMMAND_FAILED = "command_failed"
     TARGET_DISCONNECTED = "target_disconnected"
     LOCK_NOT_DELETED = "lock_not_deleted"
+    IMAGE_VANISHED = "image_vanished"
 
     # Starting and running a task or container
     COMMAND_NOT_FOUND = "command_not_found"

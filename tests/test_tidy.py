@@ -90,6 +90,7 @@ PURE: Final = (
     "swarmpy/shipping/images.py",
     "swarmpy/shipping/platforms.py",
     "swarmpy/spec_diff",
+    "swarmpy/stack/vanished_images.py",
     "swarmpy/template",
     "swarmpy/restic/errors.py",
     "swarmpy/restic/snapshots.py",

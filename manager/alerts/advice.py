@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.alerts.replicas import StuckSlot
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix
@@ -32,6 +32,7 @@ from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.registry.reference import parse_reference
 from swarmpy.security.server_certificates import format_time
+from swarmpy.stack.vanished_images import find_holder, vanished_cause, vanished_fix
 from swarmpy.units import human_bytes, human_duration
 
 MAX_QUOTE_LENGTH: Final = 400
@@ -141,6 +142,11 @@ def for_rejected_login(service: Service) -> IssueAdvice:
         f"run `swarmpy login {registry}`, ideally with a token that lasts, and then "
         f"`swarmpy service update --with-registry-auth {service.name}`",
     )
+
+
+def for_vanished_image(view: StoreView, service: Service) -> IssueAdvice:
+    holder = find_holder(service, view.find(TASKS, "service_id", service.id), view.all(NODES))
+    return IssueAdvice(vanished_cause(service.spec), vanished_fix(service.spec, holder))
 
 
 def for_user_port(node: Node) -> IssueAdvice:

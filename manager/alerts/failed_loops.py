@@ -33,7 +33,7 @@ class AuxiliaryLoop(enum.Enum):
     PAYLOAD_REAPER = "old versions of secrets and configs are not deleted"
     REAPER = "stopped tasks are not deleted"
     REBALANCER = "tasks are not moved to new nodes"
-    REGISTRY_LOGINS = "expired registry logins of services are not reported"
+    REGISTRY_LOGINS = "expired registry logins and vanished images of services are not reported"
     RELEASE_ANALYSIS = "updates with limits are not judged, and timed promotions wait"
     ROTATIONS = "rotations of the root certificate and the unlock key do not complete"
     REBOOTS = "reboots do not continue"

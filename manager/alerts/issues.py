@@ -109,6 +109,7 @@ def find_issues(
     peer_faults: Mapping[str, FaultReport] | None = None,
     clock_offsets: Mapping[str, float] | None = None,
     denied_pulls: Mapping[str, bool | None] | None = None,
+    vanished_images: Mapping[str, bool | None] | None = None,
 ) -> DetectedIssues:
     """Return the cluster's issues, in one pass over its nodes, services and tasks.
 
@@ -120,7 +121,7 @@ def find_issues(
         loop_failures: the state of this manager's auxiliary loops.
         peer_faults: the broken paths that each node has reported, by node id.
         clock_offsets: how many seconds each node's clock is ahead of this one, by node id.
-        denied_pulls: whether a stored login fails to pull the image, by service id; None until that is known.
+        denied_pulls, vanished_images: see `RegistryLoginMonitor`'s methods of these names.
     """
     loops = loop_failures or {}
     findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
@@ -145,7 +146,7 @@ def find_issues(
         _record(findings, "service", service, _check_data(view, service, now))
         _record(findings, "service", service, _check_starts(view, service))
         _record(findings, "service", service, _check_awaited_loop(service, loops))
-        _record(findings, "service", service, _check_login(service, denied_pulls or {}))
+        _record(findings, "service", service, _check_pull(view, service, denied_pulls or {}, vanished_images or {}))
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(certificates, service, has_edge, now))
         _record(findings, "service", service, _check_tasks(view, service, down, now))
@@ -415,13 +416,24 @@ def _check_awaited_loop(service: Service, failures: LoopFailures) -> _Checks:
             return
 
 
-def _check_login(service: Service, denied_pulls: Mapping[str, bool | None]) -> _Checks:
+def _check_pull(
+    view: StoreView,
+    service: Service,
+    denied_pulls: Mapping[str, bool | None],
+    vanished_images: Mapping[str, bool | None],
+) -> _Checks:
     is_denied = denied_pulls.get(service.id, False)
     if is_denied is None:
         yield Condition.REGISTRY_LOGIN_REJECTED
     elif is_denied:
         summary, found = "has a registry login that no longer works", advice.for_rejected_login(service)
         yield _IssueDetails(Condition.REGISTRY_LOGIN_REJECTED, Severity.WARNING, summary, found)
+    has_vanished = vanished_images.get(service.id, False)
+    if has_vanished is None:
+        yield Condition.IMAGE_VANISHED
+    elif has_vanished:
+        summary, found = "has an image that can no longer be pulled", advice.for_vanished_image(view, service)
+        yield _IssueDetails(Condition.IMAGE_VANISHED, Severity.WARNING, summary, found)
 
 
 def _check_routes(certificates: HostCertificates, service: Service, has_edge: bool, now: float) -> _Checks:

@@ -34,8 +34,8 @@ class AlertLoop:
     """The control loop that starts and ends alerts. It is idle without receivers and mutes, and can be run again.
 
     Args:
-        reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets, denied_pulls: see
-            `find_issues`.
+        reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets, denied_pulls,
+            vanished_images: see `find_issues`.
     """
 
     def __init__(
@@ -50,11 +50,12 @@ class AlertLoop:
         peer_faults: Callable[[], Mapping[str, FaultReport]],
         clock_offsets: Callable[[], Mapping[str, float]],
         denied_pulls: Callable[[], Mapping[str, bool | None]],
+        vanished_images: Callable[[], Mapping[str, bool | None]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._reports, self._route_problems, self._silent_nodes = reports, route_problems, silent_nodes
         self._loop_failures, self._peer_faults, self._clock_offsets = loop_failures, peer_faults, clock_offsets
-        self._denied_pulls = denied_pulls
+        self._denied_pulls, self._vanished_images = denied_pulls, vanished_images
 
     def list_issues(self) -> list[ClusterIssue]:
         """Return the current issues. If finding them is what makes this loop fail, return those of failing loops."""
@@ -84,9 +85,8 @@ class AlertLoop:
     def _find_issues(self) -> DetectedIssues:
         view, now = self._store.view(), self._clock.now()
         sources = (self._route_problems(), self._silent_nodes(), self._loop_failures, self._peer_faults())
-        return self._with_mutes(
-            find_issues(view, self._reports(), now, *sources, self._clock_offsets(), self._denied_pulls())
-        )
+        probes = (self._clock_offsets(), self._denied_pulls(), self._vanished_images())
+        return self._with_mutes(find_issues(view, self._reports(), now, *sources, *probes))
 
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
         return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))

@@ -48,6 +48,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_SHRUNK: 0.0,
     Condition.BACKUP_UNVERIFIED: 0.0,
     Condition.IMAGE_COPIES_MISSING: 600.0,  # longer than a copy or a reboot takes
+    Condition.IMAGE_VANISHED: 0.0,
     Condition.REGISTRY_LOGIN_REJECTED: 0.0,
     Condition.TOKEN_EXPIRING: 0.0,
 }

@@ -1,4 +1,4 @@
-"""The control loop that finds expired registry logins of services, before a failover or a deploy needs them."""
+"""The control loop that finds services' expired registry logins and deleted digests, before a failover needs them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import structlog
 
@@ -15,62 +15,102 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
 from swarmpy.model.service import RegistryAuth, version_id
-from swarmpy.registry.credentials import Credentials
+from swarmpy.reasons import Reason
+from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.errors import DENIED_CODES, PRIVATE_IMAGE_CODES
 from swarmpy.registry.reference import parse_reference
+from swarmpy.stack.vanished_images import can_vanish
+
+if TYPE_CHECKING:
+    from swarmpy.registry.client import RegistryClient
 
 POLL_INTERVAL_S: Final = 10.0
 RECHECK_INTERVAL_S: Final = 3600.0
 """Long, because some registries lock an account after a series of failed logins."""
+DIGEST_INTERVAL_S: Final = 6 * 3600.0
+MAX_DIGESTS_PER_POLL: Final = 10
+"""Spreads out a new leader's requests, and limits how long a silent registry delays the checks of logins."""
 TIMEOUT_S: Final = 60.0
 
 LoginCheck: TypeAlias = Callable[[RegistryAuth, Collection[str]], Awaitable[Collection[str]]]
+DigestCheck: TypeAlias = Callable[[RegistryAuth | None, str], Awaitable[bool]]
 
 _log = structlog.get_logger()
 
 
+class _Pull(NamedTuple):
+    auth: RegistryAuth | None
+    image: str
+
+
 class RegistryLoginMonitor:
-    """Checks each stored login once for all services that share it. The results are only in memory.
+    """Checks each stored login and each digest once for all services that share it. The results are only in memory.
+
+    Only current versions count. Where a pipeline pushes to one tag, the previous digest vanishes after every deploy,
+    and the nodes that ran it keep it for a rollback.
 
     Args:
-        find_denied: see `find_denied_images`.
+        find_denied, has_vanished: see `find_denied_images` and `has_vanished`.
     """
 
-    def __init__(self, store: Store, clock: Clock, find_denied: LoginCheck) -> None:
-        self._store, self._clock, self._find_denied = store, clock, find_denied
-        self._is_denied: dict[tuple[RegistryAuth, str], bool] = {}
+    def __init__(self, store: Store, clock: Clock, find_denied: LoginCheck, has_vanished: DigestCheck) -> None:
+        self._store, self._clock = store, clock
+        self._find_denied, self._has_vanished = find_denied, has_vanished
+        self._is_denied: dict[_Pull, bool] = {}
+        self._is_vanished: dict[_Pull, bool | None] = {}
 
     def denied_pulls(self) -> Mapping[str, bool | None]:
         """Return, by the id of each service with a login, whether its image cannot be pulled; None if unknown."""
-        return {service_id: self._is_denied.get(pull) for service_id, pull in self._pulls()}
+        return {service_id: self._is_denied.get(pull) for service_id, pull in self._pulls() if pull.auth}
+
+    def vanished_images(self) -> Mapping[str, bool | None]:
+        """Return, by the id of each service with a digest, whether its registry has deleted that; None if unknown."""
+        return {service_id: self._is_vanished.get(pull) for service_id, pull in self._pulls() if can_vanish(pull.image)}
 
     async def run(self) -> None:
         self._is_denied = {}
-        next_check_s: dict[tuple[RegistryAuth, str], float] = {}
+        # An earlier leader may have started alerts for these digests, so only a response may decide on them.
+        self._is_vanished = dict.fromkeys(pull for _, pull in self._pulls())
+        logins_due_s: dict[_Pull, float] = {}
+        digests_due_s: dict[_Pull, float] = {}
         while True:
             pulls, now_s = dict.fromkeys(pull for _, pull in self._pulls()), self._clock.monotonic()
             self._is_denied = {pull: denied for pull, denied in self._is_denied.items() if pull in pulls}
-            next_check_s = {pull: next_check_s.get(pull, now_s) for pull in pulls}
-            for auth in dict.fromkeys(auth for (auth, _), at_s in next_check_s.items() if at_s <= now_s):
+            self._is_vanished = {pull: vanished for pull, vanished in self._is_vanished.items() if pull in pulls}
+            logins_due_s = {pull: logins_due_s.get(pull, now_s) for pull in pulls}
+            for auth in dict.fromkeys(auth for (auth, _), at_s in logins_due_s.items() if auth and at_s <= now_s):
                 images = [image for other, image in pulls if other == auth]
-                await self._check(auth, images)
-                next_check_s |= {(auth, image): now_s + RECHECK_INTERVAL_S for image in images}
+                await self._check_login(auth, images)
+                logins_due_s |= {_Pull(auth, image): now_s + RECHECK_INTERVAL_S for image in images}
+            digests_due_s = {pull: digests_due_s.get(pull, now_s) for pull in pulls if can_vanish(pull.image)}
+            due = [pull for pull, at_s in digests_due_s.items() if at_s <= now_s and not self._is_denied.get(pull)]
+            for pull in sorted(due, key=digests_due_s.__getitem__)[:MAX_DIGESTS_PER_POLL]:
+                digests_due_s[pull] = now_s + await self._check_digest(pull)
             await self._clock.sleep(POLL_INTERVAL_S)
 
-    async def _check(self, auth: RegistryAuth, images: Collection[str]) -> None:
+    async def _check_login(self, auth: RegistryAuth, images: Collection[str]) -> None:
         try:
             denied = await self._find_denied(auth, images)
         except (SwarmError, TimeoutError) as error:  # the nodes may reach a registry that the leader cannot
             _log.info("registry_login_not_verified", registry=auth.registry, reason=str(error) or "timeout")
         else:
-            self._is_denied |= {(auth, image): image in denied for image in images}
+            self._is_denied |= {_Pull(auth, image): image in denied for image in images}
 
-    def _pulls(self) -> Iterator[tuple[str, tuple[RegistryAuth, str]]]:
+    async def _check_digest(self, pull: _Pull) -> float:
+        """Check a digest, and return the seconds until its next check."""
+        try:
+            self._is_vanished[pull] = await self._has_vanished(pull.auth, pull.image)
+        except (SwarmError, TimeoutError) as error:
+            _log.info("image_digest_not_verified", image=pull.image, reason=str(error) or "timeout")
+            self._is_vanished.setdefault(pull, False)
+            return RECHECK_INTERVAL_S
+        return DIGEST_INTERVAL_S
+
+    def _pulls(self) -> Iterator[tuple[str, _Pull]]:
         view = self._store.view()
         for service in view.all(SERVICES):
-            version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
-            if version is not None and version.pull_auth is not None:
-                yield service.id, (version.pull_auth, version.task.container.image)
+            if (version := view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))) is not None:
+                yield service.id, _Pull(version.pull_auth, version.task.container.image)
 
 
 async def find_denied_images(state_dir: Path, auth: RegistryAuth, images: Collection[str]) -> list[str]:
@@ -79,18 +119,41 @@ async def find_denied_images(state_dir: Path, auth: RegistryAuth, images: Collec
     Raises:
         SwarmError, TimeoutError: the registry could not be queried.
     """
+    async with asyncio.timeout(TIMEOUT_S), await _registry_client(state_dir) as registry:
+        if not await _fails_with(DENIED_CODES, registry.login(auth.registry, _credentials(auth))):
+            return []
+        return [one for one in images if await _fails_with(PRIVATE_IMAGE_CODES, registry.resolve(parse_reference(one)))]
+
+
+async def has_vanished(state_dir: Path, auth: RegistryAuth | None, image: str) -> bool:
+    """Return whether a registry has deleted an image's digest, and none of this node's mirrors has it.
+
+    Raises:
+        SwarmError, TimeoutError: the registry gave no definite response.
+    """
+    try:
+        async with asyncio.timeout(TIMEOUT_S), await _registry_client(state_dir, auth) as registry:
+            await registry.resolve(parse_reference(image))
+    except SwarmError as error:
+        if error.reason is not Reason.IMAGE_VANISHED:
+            raise
+        return True
+    return False
+
+
+async def _registry_client(state_dir: Path, auth: RegistryAuth | None = None) -> RegistryClient:
     from swarmpy.registry.client import RegistryClient
     from swarmpy.registry.node_settings import read_registry_settings
     from swarmpy.registry.transport import RegistryRetryPolicy
 
     # Deployers choose the registry, so it must not be any plain HTTP port of the leader.
     settings = replace(await asyncio.to_thread(read_registry_settings, state_dir), trusts_loopback=False)
-    credentials = Credentials(auth.username, auth.password, auth.identity_token, auth.registry_token)
-    policy = RegistryRetryPolicy(attempts=2)
-    async with asyncio.timeout(TIMEOUT_S), RegistryClient(settings, retry_policy=policy) as registry:
-        if not await _fails_with(DENIED_CODES, registry.login(auth.registry, credentials)):
-            return []
-        return [one for one in images if await _fails_with(PRIVATE_IMAGE_CODES, registry.resolve(parse_reference(one)))]
+    keychain = FixedKeychain({auth.registry: _credentials(auth)} if auth else {})
+    return RegistryClient(settings, keychain, retry_policy=RegistryRetryPolicy(attempts=2))
+
+
+def _credentials(auth: RegistryAuth) -> Credentials:
+    return Credentials(auth.username, auth.password, auth.identity_token, auth.registry_token)
 
 
 async def _fails_with(codes: Collection[Code], request: Awaitable[object]) -> bool:

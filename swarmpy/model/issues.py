@@ -67,6 +67,7 @@ class Condition(enum.StrEnum):
     BACKUP_SHRUNK = "backup_shrunk"
     BACKUP_UNVERIFIED = "backup_unverified"
     IMAGE_COPIES_MISSING = "image_copies_missing"
+    IMAGE_VANISHED = "image_vanished"
     REGISTRY_LOGIN_REJECTED = "registry_login_rejected"
     TOKEN_EXPIRING = "token_expiring"
 

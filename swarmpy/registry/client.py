@@ -18,7 +18,13 @@ from swarmpy.registry.auth import CachedAuthorization, Endpoint, RegistryAuthent
 from swarmpy.registry.blobs import read_blob
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
 from swarmpy.registry.endpoints import EndpointSelector
-from swarmpy.registry.errors import DENIED_CODES, RegistryError, digest_mismatch_error
+from swarmpy.registry.errors import (
+    DENIED_CODES,
+    RegistryError,
+    digest_mismatch_error,
+    is_manifest_unknown,
+    vanished_error,
+)
 from swarmpy.registry.manifests import ACCEPT, MAX_MANIFEST_BYTES, Descriptor, digest_of, media_type_of
 from swarmpy.registry.reference import Reference, is_digest
 from swarmpy.registry.response import BufferedRegistryResponse, StreamingRegistryResponse, host_of, origin
@@ -90,7 +96,10 @@ class RegistryClient:
         return await self.transport.retrying(attempt)
 
     async def resolve(self, name: Reference) -> Descriptor:
-        """Resolve a name to the descriptor of its index or manifest. `size` is 0 if the registry does not report it."""
+        """Resolve a name to the descriptor of its index or manifest. `size` is 0 if the registry does not report it.
+
+        If the name has a digest that the registry has deleted, the error has `Reason.IMAGE_VANISHED`.
+        """
         what = f"the image {name.familiar()}"
 
         async def fetch(endpoint: Endpoint) -> Descriptor:
@@ -111,7 +120,27 @@ class RegistryClient:
             found, _ = await self._read_manifest(endpoint, name, what)
             return found
 
-        return await self._try_endpoints(name, fetch)
+        try:
+            return await self._try_endpoints(name, fetch)
+        except RegistryError as error:
+            if name.digest and error.code is Code.NOT_FOUND and await self._lacks_manifest(name, what):
+                raise vanished_error(name.familiar()) from error
+            raise
+
+    async def _lacks_manifest(self, name: Reference, what: str) -> bool:
+        """Return whether the registry itself confirms that it has a repository, but not this manifest in it.
+
+        A 404 for HEAD has no body. It may be from a proxy whose registry is down, or hide a private repository.
+        """
+        endpoint, headers = await self.endpoints.upstream(name.domain), {"Accept": ACCEPT}
+        try:
+            path, good = _manifest_path(name), frozenset({404})
+            response = await self.send(endpoint, "GET", path, what, name.path, headers=headers, good=good, once=True)
+            path = f"/v2/{name.path}/tags/list?n=1"
+            await self.send(endpoint, "GET", path, what, name.path, limit_bytes=MAX_MANIFEST_BYTES, once=True)
+        except RegistryError:  # the caller reports the first error
+            return False
+        return is_manifest_unknown(response.body)
 
     async def manifest(self, name: Reference) -> tuple[Descriptor, bytes]:
         """Return a name's manifest or index, verified against the digest if the name has one."""

@@ -8,6 +8,7 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing import lenient_json
+from swarmpy.reasons import Reason
 
 TOO_MANY_REQUESTS: Final = 429
 DENIED_CODES: Final = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
@@ -57,14 +58,31 @@ class _ErrorResponse(msgspec.Struct, frozen=True):
     errors: tuple[_ErrorEntry, ...] = ()
 
 
+def _error_entries(body: bytes) -> tuple[_ErrorEntry, ...]:
+    try:
+        return lenient_json.decode(body, _ErrorResponse).errors
+    except msgspec.MsgspecError:
+        return ()
+
+
 def error_message(body: bytes) -> str:
     """Return the first error message in a registry's response body, or an empty string."""
-    try:
-        rows = lenient_json.decode(body, _ErrorResponse).errors
-    except msgspec.MsgspecError:
-        return ""
-    text = next((row.message or row.code for row in rows if row.message or row.code), "")
+    text = next((row.message or row.code for row in _error_entries(body) if row.message or row.code), "")
     return " ".join(text.split())[:200]
+
+
+def is_manifest_unknown(body: bytes) -> bool:
+    return any(row.code == "MANIFEST_UNKNOWN" for row in _error_entries(body))
+
+
+def vanished_error(image: str) -> RegistryError:
+    """Return the error for a digest that its repository definitely lacks."""
+    message = (
+        f"the registry does not have {image} (manifest unknown): it may have deleted the digest when its tag moved"
+    )
+    error = RegistryError(Code.NOT_FOUND, message, status=404)
+    error.reason = Reason.IMAGE_VANISHED
+    return error
 
 
 def status_error(

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.registry.platforms import Platform, normalize_platform
+from swarmpy.registry.platforms import Platform, compatible_platforms, normalize_platform
 from swarmpy.registry.reference import DEFAULT_DOMAIN, OFFICIAL, parse_reference
 
 _PERIODIC: Final = re.compile(r"daily|weekly|refresh|every_(\d+[wdhms])+")
@@ -59,12 +59,20 @@ def have_same_manifests(old: Mapping[str, str], new: Mapping[str, str], platform
 
     Nodes do not report their CPU's variant, so all variants of their architectures count.
     """
-    wanted = {(one.os, one.architecture) for one in platforms}
+    before, after = ([_runnable_manifests(index, platform) for platform in platforms] for index in (old, new))
+    return any(before) and before == after
 
-    def is_wanted(text: str) -> bool:
+
+def _runnable_manifests(index: Mapping[str, str], node: Platform) -> dict[str, str]:
+    """Return an index's entries for a node's own architecture or, if there are none, for one that it also runs."""
+
+    def architecture(text: str) -> tuple[str, str]:
         os, _, rest = text.partition("/")
         platform = normalize_platform(os, rest.partition("/")[0])
-        return (platform.os, platform.architecture) in wanted
+        return platform.os, platform.architecture
 
-    before, after = ({entry for entry in index.items() if is_wanted(entry[1])} for index in (old, new))
-    return bool(before) and before == after
+    for runnable in compatible_platforms(node):
+        wanted = (runnable.os, runnable.architecture)
+        if entries := {digest: text for digest, text in index.items() if architecture(text) == wanted}:
+            return entries
+    return {}

@@ -18,6 +18,7 @@ from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_foun
 from swarmpy.model.cluster import Cluster, JoinTokens
 from swarmpy.model.config import Config
 from swarmpy.model.endpoints import HostPort, ServicePort
+from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import PREDEFINED, Network, NetworkAddress
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec, Platform
 from swarmpy.model.place import SlotId
@@ -75,6 +76,8 @@ class FakeCluster:
         self.calls: list[tuple[str, Any]] = []
         self.digests: dict[str, str] = {}
         self.unresolved: set[str] = set()
+        self.deleted: set[str] = set()  # the tags and digests that the registry lacks
+        self.issues: list[ClusterIssue] = []
         self.manifests: dict[str, dict[str, str]] = {}
         self.data_images: dict[str, str] = {}
         self.lookups: list[str] = []

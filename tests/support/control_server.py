@@ -115,7 +115,7 @@ class _ErrorInterceptor(grpc.ServerInterceptor):
 
 
 class _Images(ImagesServicer):
-    """A fake registry that resolves every reference except those in `unresolved`."""
+    """A fake registry that resolves every reference except those in `unresolved` and `deleted`."""
 
     def __init__(self, cluster: FakeCluster) -> None:
         self._cluster = cluster
@@ -125,9 +125,16 @@ class _Images(ImagesServicer):
         self._cluster.lookups.append(reference)
         if reference in self._cluster.unresolved:
             raise SwarmError(Code.UNAVAILABLE, "the registry is not responding", retryable=False)
-        digest = self._cluster.digests.get(reference) or f"sha256:{sha256(reference.encode()).hexdigest()}"
+        if reference in self._cluster.deleted:
+            raise SwarmError(Code.NOT_FOUND, "the registry does not have the tag")
+        if reference.partition("@")[2] in self._cluster.deleted:
+            raise SwarmError(Code.NOT_FOUND, "the registry does not have the digest", reason=Reason.IMAGE_VANISHED)
+        name = parse_reference(reference)
+        digest = (
+            name.digest or self._cluster.digests.get(reference) or f"sha256:{sha256(reference.encode()).hexdigest()}"
+        )
         return images_pb2.ResolveImageResponse(
-            reference=f"{parse_reference(reference).familiar()}@{digest}",
+            reference=f"{name.familiar().partition('@')[0]}@{digest}",
             digest=digest,
             media_type="application/vnd.oci.image.manifest.v1+json",
             size_bytes=405,
@@ -156,6 +163,12 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
     def CheckSpec(self, request: Any, context: Any) -> Any:
         service = request.service if request.HasField("service") else None
         return pb.CheckSpecResponse(service=service, data_image=self._cluster.data_images.get(request.service.name, ""))
+
+    def ListIssues(self, request: Any, context: Any) -> Any:
+        response = pb.ListIssuesResponse()
+        for issue in self._cluster.issues:
+            fill(response.issues.add(), issue)
+        return response
 
     def GetJoinTokens(self, request: Any, context: Any) -> Any:
         response = pb.GetJoinTokensResponse(addr="127.0.0.1:2377")

@@ -252,7 +252,7 @@ async def _without_retry(query: Awaitable[T]) -> T:
     try:
         return await query
     except SwarmError as error:
-        raise SwarmError(error.code, error.message, retryable=False) from error
+        raise SwarmError(error.code, error.message, retryable=False, reason=error.reason) from error
 
 
 async def _fetch_platforms(registry: RegistryClient, name: Reference) -> list[Platform]:

@@ -19,6 +19,7 @@ from swarmpy.model.service import RegistryAuth
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.parsing.images import without_digest
+from swarmpy.reasons import Reason
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -76,7 +77,7 @@ class ServiceImageResolver:
         or already have the image.
 
         Args:
-            before: the current spec. An image with an unchanged name keeps its digest unless it is resolved again.
+            before: the current spec. An image with an unchanged name keeps its digest unless its tag has moved.
 
         Raises:
             SwarmError: INVALID_ARGUMENT if the image name is invalid or the user's Docker config cannot be read.
@@ -87,8 +88,45 @@ class ServiceImageResolver:
         if is_swarm_image(image):
             return with_image(spec, await self._latest_upload(image))
         kept = image if before is None else _previous_if_same_name(image, before.task.container.image)
-        digest = await self._lookup_digest(image) if self._needs_lookup(spec, before) else ""
-        return with_image(spec, digest or kept or image)
+        latest = await self._lookup_digest(image) if self._needs_lookup(spec, before) else ""
+        return await self._with_new_image(spec, latest or kept or image, before)
+
+    async def resolve_again(self, spec: ServiceSpec, before: ServiceSpec) -> ServiceSpec:
+        """Like `resolve`, but query the registry even for an unchanged name, so that users can follow a moved tag."""
+        if "@" in spec.task.container.image:
+            return spec
+        return await self._with_new_image(spec, (await self.resolve(spec)).task.container.image, before)
+
+    async def _with_new_image(self, spec: ServiceSpec, image: str, before: ServiceSpec | None) -> ServiceSpec:
+        """Return the spec with `image`, unless that would only restart the tasks on the image that they have."""
+        old = before.task.container.image if before else ""
+        if "@" in old and "@" in image and not is_swarm_image(image):
+            is_same_tag = _previous_if_same_name(without_digest(image), old) is not None
+            if is_same_tag and await self.is_same_image(spec, old, image):
+                return with_image(spec, old)
+        return with_image(spec, image)
+
+    async def is_same_image(self, spec: ServiceSpec, old: str, new: str) -> bool:
+        """Return whether two digests of a repository are the same image on every node that may run a service.
+
+        An index also changes with other platforms and with attestations. One that cannot be read counts as different,
+        so a service does not stay on an index that has vanished.
+        """
+        from swarmpy.shipping.platforms import needed_platforms
+        from swarmpy.stack.pull_policy import have_same_manifests
+
+        digest = old.partition("@")[2]
+        if digest == new.partition("@")[2]:
+            return True
+        if not (after := await self._index_manifests(new)):
+            return False
+        before = {digest: after[digest]} if digest in after else await self._index_manifests(old)
+        return have_same_manifests(before, after, needed_platforms(spec, await self._client.nodes.list()))
+
+    async def has_vanished(self, image: str) -> bool:
+        """Return whether a pinned image's registry confirms that it lacks the digest. A node of 0.6.0 never says so."""
+        found = await self._cached_query(image)
+        return isinstance(found, SwarmError) and found.reason is Reason.IMAGE_VANISHED
 
     async def look_up(self, spec: ServiceSpec, before: ServiceSpec | None) -> SwarmError | None:
         """Query the registry as `resolve` will, and return its error instead of warning of it."""
@@ -160,7 +198,7 @@ class ServiceImageResolver:
         tag = spec.task.container.image
         return with_image(spec, await self._lookup_digest(tag) or tag)
 
-    async def manifests(self, image: str) -> Mapping[str, str]:
+    async def _index_manifests(self, image: str) -> Mapping[str, str]:
         """Return the platforms in a pinned image's index by digest; empty if it has none, or it cannot be read."""
         if image not in self._manifests:
             import asyncio

@@ -46,8 +46,7 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         resolver = ServiceImageResolver(session, client, policy, with_auth=flags.enabled("with-registry-auth"))
         if refusal := await resolver.check_login(spec, service.spec):
             raise precondition(refusal)
-        # Resolve --image even if the name is unchanged, so that users can pick up a tag that has moved.
-        wanted = await (resolver.resolve(spec) if flags.any("image") else resolver.refresh(spec))
+        wanted = await (resolver.resolve_again(spec, service.spec) if flags.any("image") else resolver.refresh(spec))
         auth = await resolver.credentials(wanted)
         written = await client.services.update(service, wanted, auth=auth)
         if auth is None:

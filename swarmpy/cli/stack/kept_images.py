@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.service.images import with_image
 from swarmpy.cli.service.node_images import digests_on_nodes
-from swarmpy.cli.stack.state import task_nodes
+from swarmpy.cli.stack.state import task_nodes, vanished_warning
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model import features
+from swarmpy.model.issues import Condition
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.reference import is_from_tag, parse_reference
-from swarmpy.shipping.platforms import node_platforms
 from swarmpy.spec_diff.diff import replaces_tasks
+from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack.plan import DeployAction, DeployStep
-from swarmpy.stack.pull_policy import have_same_manifests, is_official, keeps_digest
+from swarmpy.stack.pull_policy import is_official, keeps_digest
+from swarmpy.stack.vanished_images import can_vanish
 
 if TYPE_CHECKING:
     from swarmpy.cli.service.images import ServiceImageResolver
@@ -42,9 +45,10 @@ class KeptImages:
 
     async def apply(self, stack: ConvertedStack, existing: Iterable[Service]) -> ConvertedStack:
         """Return the stack with the images that its services keep. The resolver then leaves those alone."""
+        deployed, services = {one.name: one for one in existing}, []
+        await self._repeat_issues(stack, deployed)
         if self._request.has_resolve_flag:
             return stack
-        deployed, services = {one.name: one for one in existing}, []
         for one in stack.services:
             if image := await self._kept_image(one, deployed.get(one.spec.name)):
                 self._resolver.skip_lookup(one.spec.name)
@@ -78,7 +82,10 @@ class KeptImages:
             old = await self._data_image(spec) if keeps else ""
         else:
             old = deployed.spec.task.container.image
-        if not is_from_tag(old, tag) or not (keeps or (is_safe and "@" in old)):
+        if keeps and deployed and is_swarm_image(old) and deployed.spec.labels.get(IMAGE_LABEL) == tag:
+            self._note(service, f"keeps its copy of {tag} in the swarm", "the registry's image")
+            return old
+        if not is_from_tag(old, tag) or not (keeps or "@" in old):
             return ""
         if "@" not in old:
             if is_official(tag):  # any other may have been loaded on the nodes, and be replaced there
@@ -86,16 +93,32 @@ class KeptImages:
                 self._note(service, f"has no digest, so it is unknown whether a newer {tag} exists", "the current one")
             return old
         latest = await self._resolver.latest(tag)
-        if isinstance(latest, SwarmError):
-            if keeps:
-                self._session.warn_once(f"Note: it is unknown whether a newer {tag} exists: {latest.message}")
-            return old if keeps else ""
-        if latest.partition("@")[2] == old.partition("@")[2] or await self._is_same_on_nodes(old, latest):
+        if isinstance(latest, str) and await self._resolver.is_same_image(spec, old, latest):
             return old
-        if keeps:
+        may_have_vanished = keeps if isinstance(latest, str) else latest.code is Code.NOT_FOUND
+        if may_have_vanished and await self._resolver.has_vanished(old):
+            command = self._request.upgrade_command(service.short)
+            self._session.warn(await vanished_warning(self._client, with_image(spec, old), deployed, command))
+        elif keeps and isinstance(latest, SwarmError):
+            self._session.warn_once(f"Note: it is unknown whether a newer {tag} exists: {latest.message}")
+        elif keeps:
             kept = "keeps its image" if deployed else "gets the image that last ran on its data"
             self._note(service, f"{kept}, but a newer {tag} exists", "it")
         return old if keeps else ""
+
+    async def _repeat_issues(self, stack: ConvertedStack, deployed: Mapping[str, Service]) -> None:
+        """Repeat the leader's issues about digests that stay without a lookup: by the file, or by `--resolve-image`."""
+        unchanged = set()
+        for spec in (service.spec for service in stack.services if service.spec.name in deployed):
+            before = deployed[spec.name].spec
+            old = before.task.container.image
+            resolved = await self._resolver.resolve(spec, before) if self._request.has_resolve_flag else spec
+            if can_vanish(old) and resolved.task.container.image == old:
+                unchanged.add(spec.name)
+        if unchanged and self._cluster.feature_level >= features.ALERTS:
+            for issue in await self._client.cluster.issues():
+                if issue.condition == Condition.IMAGE_VANISHED and issue.name in unchanged:
+                    self._session.warn(f"Warning: {issue.name}: {issue.cause}; {issue.fix}")
 
     async def _data_image(self, spec: ServiceSpec) -> str:
         """Return the image that last ran on the data which a new service would find."""
@@ -105,11 +128,6 @@ class KeptImages:
             if error.code is not Code.NOT_SUPPORTED:
                 raise
             return ""  # the managers run 0.2.0
-
-    async def _is_same_on_nodes(self, old: str, new: str) -> bool:
-        after = await self._resolver.manifests(new)
-        before = await self._resolver.manifests(old) if after else {}
-        return bool(before) and have_same_manifests(before, after, node_platforms(await self._client.nodes.list()))
 
     async def _with_local_digest(self, spec: ServiceSpec, deployed: Service | None) -> ServiceSpec:
         tag = spec.task.container.image

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
 from swarmpy.cli.output.formats import is_default_table, list_options, show_list
 from swarmpy.cli.session import Session
-from swarmpy.errors import SwarmError, not_found
+from swarmpy.errors import Code, SwarmError, not_found
 
 if TYPE_CHECKING:
+    from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.client import Client
     from swarmpy.model.service import Service
 
 _COLUMNS: Final = {"SERVICE": "Name", "IMAGE": "Image", "STATUS": "Status", "DETAILS": "Details"}
 _MAX_LOOKUPS: Final = 8
+
+
+class _Finding(NamedTuple):
+    row: dict[str, Any]
+    warning: str = ""
 
 
 @click.command("outdated")
@@ -26,10 +32,11 @@ _MAX_LOOKUPS: Final = 8
 def stack_outdated(session: Session, format_: str, quiet: bool, names: Sequence[str]) -> None:
     """List the services whose image tag has moved in its registry (default: of all stacks).
 
-    Nothing is pulled or changed. The status is `unknown` where the registry could not be asked.
+    Nothing is pulled or changed. The status is `vanished` where the registry has deleted the deployed digest, and
+    `unknown` where it could not be asked.
     """
 
-    async def work(client: Client) -> list[dict[str, Any]]:
+    async def work(client: Client) -> list[_Finding]:
         from swarmpy.client import ServiceFilter
         from swarmpy.model.spec import STACK_LABEL
 
@@ -40,19 +47,25 @@ def stack_outdated(session: Session, format_: str, quiet: bool, names: Sequence[
         chosen = [service for service in listed if not names or service.stack in names]
         return await _check(session, client, chosen)
 
-    rows = session.run(work)
+    findings = session.run(work)
+    rows = [finding.row for finding in findings]
     show_list(session, _COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
-    if is_default_table(format_) and not quiet and any(row["Status"] == "outdated" for row in rows):
+    if quiet or not is_default_table(format_):
+        return
+    for warning in filter(None, (finding.warning for finding in findings)):
+        session.warn(warning)
+    if any(row["Status"] == "outdated" for row in rows):
         session.warn(
             "To update one, run `swarmpy stack deploy --resolve-image always STACK SERVICE`. If its file names a "
             "digest, change that first."
         )
 
 
-async def _check(session: Session, client: Client, services: Sequence[Service]) -> list[dict[str, Any]]:
-    """Return a row for each service that is outdated, or whose status is unknown.
+async def _check(session: Session, client: Client, services: Sequence[Service]) -> list[_Finding]:
+    """Return the services that are outdated, whose digest has vanished, or whose status is unknown.
 
-    Each tag is looked up once, with a HEAD request, which registries do not count as a pull.
+    Each tag is looked up once, with a HEAD request, which registries do not count as a pull. Indexes are only fetched
+    for a tag that has moved.
     """
     import asyncio
 
@@ -60,16 +73,43 @@ async def _check(session: Session, client: Client, services: Sequence[Service]) 
 
     resolver = ServiceImageResolver(session, client, ResolveImagePolicy.ALWAYS, with_auth=False)
     by_name = sorted(services, key=lambda service: service.name)
-    tagged = [(service, tag) for service in by_name if (tag := _tag(service))]
     limit = asyncio.Semaphore(_MAX_LOOKUPS)
 
-    async def look_up(tag: str) -> tuple[str, str | SwarmError]:
+    async def look_up(name: str) -> None:
         async with limit:
-            return tag, await resolver.latest(tag)
+            await resolver.latest(name)
 
-    latest = dict(await asyncio.gather(*map(look_up, {tag for _, tag in tagged})))
-    rows = [_row(service, tag, await _running_digest(client, service, tag), latest[tag]) for service, tag in tagged]
-    return [row for row in rows if not row["Digest"] or row["Digest"] != row["LatestDigest"]]
+    await asyncio.gather(*map(look_up, {name for service in by_name if (name := _tag(service) or _pinned(service))}))
+    return [finding for service in by_name if (finding := await _check_service(client, resolver, service))]
+
+
+async def _check_service(client: Client, resolver: ServiceImageResolver, service: Service) -> _Finding | None:
+    from swarmpy.cli.stack.state import vanished_warning
+
+    tag, pinned = _tag(service), _pinned(service)
+    if not tag and not pinned:
+        return None
+    latest, digest = await resolver.latest(tag or pinned), await _running_digest(client, service, tag)
+    if digest and isinstance(latest, str) and await resolver.is_same_image(service.spec, f"{tag}@{digest}", latest):
+        return None
+    row = _row(service, tag or pinned.partition("@")[0], digest, latest)
+    if pinned and (isinstance(latest, str) or latest.code is Code.NOT_FOUND) and await resolver.has_vanished(pinned):
+        details = f"the registry no longer has {_short(digest)}"
+        warning = await vanished_warning(client, service.spec, service)
+        return _Finding(row | {"Status": "vanished", "Details": details}, warning)
+    return _Finding(row) if tag else None
+
+
+def _pinned(service: Service) -> str:
+    """Return the service's image if it is a registry's digest; otherwise an empty string."""
+    from swarmpy.stack.vanished_images import can_vanish
+
+    image = service.spec.task.container.image
+    return image if can_vanish(image) else ""
+
+
+def _short(digest: str) -> str:
+    return digest.partition(":")[2][:12]
 
 
 def _tag(service: Service) -> str:
@@ -104,7 +144,7 @@ def _row(service: Service, tag: str, digest: str, latest: str | SwarmError) -> d
     elif not digest:
         details = "it was deployed without a digest, and its nodes report none that they agree on"
     else:
-        details = " -> ".join(value.partition(":")[2][:12] for value in (digest, newest))
+        details = f"{_short(digest)} -> {_short(newest)}"
     return {
         "Name": service.name,
         "Stack": service.stack,

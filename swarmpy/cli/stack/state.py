@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING
 from swarmpy.client import ServiceFilter, TaskFilter
 from swarmpy.model import features
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.stack.vanished_images import find_holder, vanished_cause, vanished_fix
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.model.cluster import Cluster
     from swarmpy.model.deploys import DeployTicket
     from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
     from swarmpy.model.task import Task
 
 
@@ -33,6 +35,17 @@ async def fetch_stack_state(client: Client, name: str) -> tuple[list[Service], l
     short = tuple(one.service.id for one in found if one.status.running < one.status.desired)
     tasks = await client.tasks.list(TaskFilter(service_ids=short)) if short else []
     return [one.service for one in found], tasks
+
+
+async def vanished_warning(
+    client: Client, spec: ServiceSpec, deployed: Service | None, upgrade_command: str = ""
+) -> str:
+    """Return the warning for a spec whose digest has vanished from its registry."""
+    holder = ""
+    if deployed is not None:
+        tasks = await client.tasks.list(TaskFilter(service_ids=(deployed.id,)))
+        holder = find_holder(deployed, tasks, await client.nodes.list())
+    return f"Warning: {spec.name}: {vanished_cause(spec)}; {vanished_fix(spec, holder, upgrade_command)}"
 
 
 async def task_nodes(client: Client, services: Iterable[Service]) -> dict[str, set[str]]:

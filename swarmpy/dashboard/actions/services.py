@@ -58,7 +58,7 @@ async def change_image(environ: Mapping[str, str] | None, client: Client, servic
     if environ is not None:
         session = Session(out=warnings, err=warnings, environ=environ)
         resolver = ServiceImageResolver(session, client, ResolveImagePolicy.ALWAYS, with_auth=False)
-        pinned = (await resolver.resolve(_with_image(image, current))).task.container.image
+        pinned = (await resolver.resolve_again(_with_image(image, current), current)).task.container.image
     elif "@" not in image:
         warnings.write("The tag is not pinned to a digest, so nodes may run different versions of the image.")
     written = await client.services.modify(service_id, partial(_with_image, pinned))

@@ -56,6 +56,7 @@ class Rig:
             dict,
             dict,
             dict,
+            dict,
         )
         self.delivery = AlertDelivery(store, self.clock, self, self._read_barrier, self.loops)
         self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.delivery.last_outcome)

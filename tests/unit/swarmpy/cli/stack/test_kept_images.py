@@ -5,7 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.cli.service.images import with_image
 from swarmpy.cli.stack import kept_images
+from swarmpy.model import features
+from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.node import Platform
 from swarmpy.model.states import Defaults
 from swarmpy.registry.reference import parse_reference
@@ -13,6 +16,18 @@ from tests.unit.swarmpy.cli.stack.test_compose_defaults import set_defaults
 
 OLD, NEW = (f"sha256:{letter * 64}" for letter in "ab")
 DATA = "volumes: ['data:/data']"
+
+
+def rebuild_for(cluster, changed, architectures=("x86_64",)):
+    """Give the nodes architectures, and make NEW an index that differs from OLD in one platform's manifest."""
+    first = next(iter(cluster.nodes.values()))
+    nodes = [*cluster.nodes.values(), *(replace(first, id=name) for name in architectures[1:])]
+    for node in nodes:
+        platform = Platform("linux", node.id if node.id in architectures else architectures[0])
+        cluster.put(replace(node, description=replace(node.description, platform=platform)))
+    platforms = ("linux/riscv64", "linux/amd64", "linux/amd64/v3", "linux/arm/v7")
+    cluster.manifests[OLD] = {name: name for name in platforms}
+    cluster.manifests[NEW] = {"other" if name == changed else name: name for name in platforms}
 
 
 @pytest.fixture(autouse=True)
@@ -90,10 +105,7 @@ def test_tag_is_looked_up_once(manager, cluster):
 @pytest.mark.parametrize("image", ["postgres:17", "me/app"])
 @pytest.mark.parametrize("changed", ["linux/riscv64", "linux/amd64", "linux/amd64/v3"])
 def test_only_the_manifests_for_the_nodes_count(deploy, cluster, image, changed):
-    for node in list(cluster.nodes.values()):
-        cluster.put(replace(node, description=replace(node.description, platform=Platform("linux", "x86_64"))))
-    cluster.manifests[OLD] = {name: name for name in ("linux/riscv64", "linux/amd64", "linux/amd64/v3")}
-    cluster.manifests[NEW] = {"other" if name == changed else name: name for name in cluster.manifests[OLD]}
+    rebuild_for(cluster, changed)
     deploy(OLD, image=image)
     digest, done = deploy(NEW, image=image)
     assert (digest == NEW or "but a newer" in done.err) == (changed != "linux/riscv64")
@@ -130,3 +142,110 @@ def test_new_service_gets_the_image_that_last_ran_on_its_data(deploy, cluster, k
     digest, done = deploy(NEW, keys, "postgres")
     assert digest == expected
     assert ("gets the image that last ran on its data" in done.err) == (expected == OLD)
+
+
+@pytest.mark.parametrize("defaults", [Defaults.SAFE, Defaults.DOCKER])
+@pytest.mark.parametrize(("changed", "expected"), [("linux/riscv64", OLD), ("linux/amd64", NEW)])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "stack deploy -d -c - s",
+        "stack deploy -d --resolve-image always -c - s db",
+        "service update -d --image me/app s_db",
+        "service update -d --resolve-image always s_db",
+    ],
+)
+def test_no_command_restarts_a_service_on_the_same_image(
+    deploy, manager, cluster, command, changed, expected, defaults
+):
+    set_defaults(cluster, defaults)
+    rebuild_for(cluster, changed)
+    deploy(OLD, image="me/app")
+    cluster.digests |= {"me/app": NEW, "me/app:latest": NEW}
+    assert manager(f"swarmpy {command}").status == 0
+    (service,) = cluster.services.values()
+    assert service.spec.task.container.image == f"me/app:latest@{expected}"
+
+
+def test_a_digest_that_the_user_names_is_taken_even_for_the_same_image(deploy, manager, cluster):
+    rebuild_for(cluster, "linux/riscv64")
+    deploy(OLD)
+    assert manager(f"swarmpy service update -d --image postgres:17@{NEW} s_db").status == 0
+    assert [service.spec.task.container.image for service in cluster.services.values()] == [f"postgres:17@{NEW}"]
+
+
+@pytest.mark.parametrize(
+    ("other", "changed", "constraints", "expected"),
+    [
+        ("riscv64", "linux/riscv64", "", NEW),
+        ("riscv64", "linux/riscv64", "node.platform.arch==x86_64", OLD),
+        ("aarch64", "linux/arm/v7", "", NEW),  # the node runs that image, since there is none for arm64
+    ],
+)
+def test_every_node_that_may_run_the_service_counts(deploy, cluster, other, changed, constraints, expected):
+    rebuild_for(cluster, changed, ("x86_64", other))
+    keys = f"deploy: {{placement: {{constraints: [{constraints}]}}}}"
+    deploy(OLD, keys, "me/app")
+    assert deploy(NEW, keys, "me/app")[0] == expected
+
+
+def test_an_index_that_only_adds_attestations_to_a_manifest_is_the_same_image(deploy, cluster):
+    rebuild_for(cluster, "")
+    cluster.manifests = {NEW: {OLD: "linux/amd64"}}
+    deploy(OLD, image="me/app")
+    assert deploy(NEW, image="me/app")[0] == OLD
+
+
+@pytest.mark.parametrize("deleted", [{OLD}, {OLD, "postgres:17"}])
+def test_deploy_keeps_a_vanished_digest_and_warns(deploy, cluster, deleted):
+    rebuild_for(cluster, "linux/riscv64")
+    deploy(OLD)
+    cluster.deleted = deleted
+    digest, done = deploy(NEW)
+    assert digest == OLD and "Warning: s_db: its registry no longer has" in done.err and "a newer" not in done.err
+    assert f"image save -o s_db.tar postgres:17@{OLD}" in done.err and "may be another version" in done.err
+
+
+@pytest.mark.parametrize(("image", "flags"), [("me/app", ""), ("postgres:17", "--resolve-image always")])
+def test_following_the_tag_replaces_a_vanished_index_of_the_same_image(deploy, cluster, image, flags):
+    rebuild_for(cluster, "linux/riscv64")
+    deploy(OLD, image=image)
+    cluster.deleted = {OLD}
+    digest, done = deploy(NEW, image=image, flags=flags)
+    assert digest == NEW and "no longer has" not in done.err
+
+
+def test_deploy_warns_if_a_followed_tag_has_vanished_with_its_digest(deploy, cluster):
+    deploy(OLD, image="me/app:1")
+    cluster.deleted = {OLD, "me/app:1"}
+    digest, done = deploy(NEW, image="me/app:1")
+    assert digest == OLD and "no longer has" in done.err
+
+
+@pytest.mark.parametrize(("image", "flags"), [(f"postgres@{OLD}", ""), ("postgres:17", "--resolve-image changed")])
+def test_deploy_without_a_lookup_repeats_the_leaders_issue(deploy, cluster, image, flags):
+    cluster.put(replace(cluster.cluster, feature_level=features.ALERTS))
+    deploy(OLD, image=image)
+    (service,) = cluster.services.values()
+    issue = ClusterIssue("key", "warning", "service", service.id, "s_db", "", "gone", "act", condition="image_vanished")
+    cluster.issues = [issue, replace(issue, condition="job_failed", cause="failed")]
+    cluster.lookups.clear()
+    assert deploy(OLD, image=image, flags=flags)[1].err == "Warning: s_db: gone; act\n"
+    assert cluster.lookups == []
+    assert "gone" not in deploy(NEW, image=f"postgres@{NEW}")[1].err
+
+
+@pytest.mark.parametrize(
+    ("before", "image", "flags", "expected"),
+    [
+        ("postgres:17", "postgres:17", "", OLD),
+        ("postgres:17", "postgres:17", "--resolve-image always", NEW),
+        ("postgres:17", "postgres:18", "", NEW),
+        ("me/app", "me/app", "", NEW),  # for example, its `build` was removed
+    ],
+)
+def test_a_database_stays_on_the_swarms_copy_of_its_image(deploy, cluster, before, image, flags, expected):
+    deploy(OLD, image=before)
+    (service,) = cluster.services.values()
+    cluster.put(replace(service, spec=with_image(service.spec, f"swarmpy.internal/s/copy@{OLD}")))
+    assert deploy(NEW, image=image, flags=flags)[0] == expected

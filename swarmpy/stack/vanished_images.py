@@ -1,0 +1,62 @@
+"""The advice for a service whose digest its registry has deleted. The leader and the CLI both give it. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import TaskState
+from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.task import Task
+from swarmpy.parsing.images import without_digest
+from swarmpy.spec_diff.equivalence import IMAGE_LABEL
+
+
+def can_vanish(image: str) -> bool:
+    """Return whether an image is a registry's digest. Images that were built or loaded on nodes get no digest."""
+    return "@" in image and not is_swarm_image(image)
+
+
+def find_holder(service: Service, tasks: Iterable[Task], nodes: Iterable[Node]) -> str:
+    """Return the name of the node that most likely has a service's image; empty if no task shows one."""
+    current = (task for task in tasks if task.spec_version == service.spec_version)
+    started = [task for task in current if task.state in (TaskState.RUNNING, TaskState.COMPLETE)]
+    latest = max(started, key=lambda task: (task.is_wanted, task.status_at), default=None)
+    return next((node.name or node.id for node in nodes if latest and node.id == latest.node_id), "")
+
+
+def vanished_cause(spec: ServiceSpec) -> str:
+    name = spec.task.container.image.partition("@")[0]
+    return f"its registry no longer has its digest of {name}, so tasks cannot start on a node that lacks the image"
+
+
+def vanished_fix(spec: ServiceSpec, holder: str, upgrade_command: str = "") -> str:
+    """Return how to keep the very image, and how to leave it.
+
+    A node has only its own platform of an index, so pushing to the registry could not bring the digest back. Managers
+    may not export a node's images, so the first command runs on the node.
+
+    Args:
+        holder: see `find_holder`.
+        upgrade_command: the deploy that follows the tag, if the caller knows the stack's files.
+    """
+    image, stack = spec.task.container.image, spec.labels.get(STACK_LABEL, "")
+    archive = f"{spec.name}.tar"
+    save = shlex.join(("swarmpy", "image", "save", "-o", archive, image))
+    upload = shlex.join(("swarmpy", "image", "push", "-q", "--swarm", *(("--stack", stack) if stack else ()), archive))
+    keep = (
+        f"to keep this version, run `{save}` on {f'node {holder}' if holder else 'a node that has run it'}, and then, "
+        f'with that file and from where you deploy, `swarmpy service update --image "$({upload})" {spec.name}`'
+        f"{', and put its new image in the stack file' if stack else ''}"
+    )
+    tag = without_digest(image)
+    if "@" in tag or "@" in spec.labels.get(IMAGE_LABEL, ""):
+        return f"{keep}; or deploy another image"
+    deploy = ("swarmpy", "stack", "deploy", "--resolve-image", "always", stack, spec.name.removeprefix(f"{stack}_"))
+    follow = upgrade_command or shlex.join(
+        deploy if stack else ("swarmpy", "service", "update", "--image", tag, spec.name)
+    )
+    return f"{keep}; to take the current {tag}, which may be another version, run `{follow}`"
