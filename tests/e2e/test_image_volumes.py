@@ -187,7 +187,7 @@ async def test_failed_import_into_an_image_volume_is_reported(project):
 
 
 @pytest.mark.needs("git-history")
-async def test_volumes_of_the_last_release_keep_their_data(registry, tmp_path):
+async def test_volumes_of_release_0_5_keep_their_data(registry, tmp_path):
     """That release names the volume of a single replica, and leaves those of several anonymous."""
     export_sources(RELEASES[9], tmp_path, "swarmpy", "manager", "worker")
     environ = {**os.environ, "SWARMPY_CONTAINERD": "", DEFAULT_REGISTRY_VARIABLE: registry.host}

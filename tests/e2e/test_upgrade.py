@@ -84,9 +84,10 @@ def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize(
     ("level", "order"),
-    # From the last release, `swarm upgrade` takes the worker first: see test_swarm_upgrade.py.
-    [(LAST_LEVEL, (0, 1)), (8, (0, 1)), (7, (1, 0)), (5, (0, 1))],
-    ids=["manager-first", "from-level-8", "from-level-7-worker-first", "from-level-5"],
+    # From the last release, `swarm upgrade` takes the worker first: see test_swarm_upgrade.py. The test of routes
+    # below starts from level 8.
+    [(LAST_LEVEL, (0, 1)), (9, (0, 1)), (7, (1, 0)), (5, (0, 1))],
+    ids=["manager-first", "from-level-9", "from-level-7-worker-first", "from-level-5"],
 )
 async def test_tasks_keep_running_while_their_nodes_are_upgraded(
     release: Path, level: int, order: tuple[int, int]
