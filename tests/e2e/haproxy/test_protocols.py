@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import re
 import struct
+from string import Template
 
 import grpc
 import pytest
@@ -11,6 +13,7 @@ from msgspec.structs import replace
 from scripts.cluster.polling import until
 from swarmpy.model.endpoints import Backend, HostPort
 from swarmpy.model.route import HEADER_LIMIT_KIB
+from swarmpy.worker.edge import config
 from tests.support.edge import LOCALHOST, TARGET, App, backend, self_signed, serving, trusting
 from tests.support.edge_site import (
     CERTIFICATE,
@@ -101,6 +104,24 @@ async def test_grpc_streams(rig, backend_tls):
             assert await call.read() == message
         await call.done_writing()
         assert await call.code() is grpc.StatusCode.OK
+
+
+@pytest.mark.parametrize("has_branches_of_2_8", [False, True], ids=["own-branches", "branches-of-2.8"])
+async def test_a_quiet_grpc_stream_outlasts_the_client_timeout(monkeypatch, has_branches_of_2_8):
+    """No Debian release has HAProxy 2.8, so a later version, whose timeout runs in the same way, takes its branches."""
+    monkeypatch.setattr(config, "CLIENT_TIMEOUT_S", 1)
+    if has_branches_of_2_8:
+        text = config._CONFIG_TEMPLATE.template
+        assert set(re.findall(r"version_\w+\((.*?)\)", text)) == {"2.8", "2.9"}
+        text = text.replace("version_atleast(2.9)", "0").replace("version_before(2.9)", "1")
+        monkeypatch.setattr(config, "_CONFIG_TEMPLATE", Template(text))
+    async with new_rig() as rig, grpc_task(rig) as channel:
+        call = channel.stream_stream("/test.Test/Echo")()
+        await call.write(b"before")
+        assert await call.read() == b"before"
+        await asyncio.sleep(config.CLIENT_TIMEOUT_S + 0.5)
+        await call.write(b"after")
+        assert await call.read() == b"after"
 
 
 async def test_a_task_that_speaks_https_gets_the_host_as_its_server_name(rig, app):
