@@ -25,6 +25,8 @@ from swarmpy.worker.network.mesh.state import MeshFiles
 from swarmpy.worker.network.mesh.support import port_problem, userspace_unsupported_reason
 from swarmpy.worker.network.mesh.wg_config import DeviceConfig, PeerConfig
 
+PEERLESS_CHECK_INTERVAL_S: Final = 60.0
+"""How often a device without peers is read. It carries no traffic, and each reading starts a process."""
 _START_TIMEOUT_S: Final = 5.0
 _START_POLL_INTERVAL_S: Final = 0.01
 _DISCARD_PORT: Final = 9
@@ -69,6 +71,7 @@ class MeshTunnel:
         self._driver_connection: socket.socket | None = None
         self._planned_for: object = None
         self._plan = _PeerPlan({}, {}, {})
+        self._confirmed: tuple[DeviceConfig, float] | None = None
         self.selector = EndpointSelector(working_endpoints)
         self.public_key = ""
         self.driver = MeshDriver.NONE
@@ -103,11 +106,20 @@ class MeshTunnel:
         if (config, own, peers) != self._planned_for:
             self._plan = await asyncio.to_thread(_plan_peers, config, own, peers)
             self._planned_for = (config, own, peers)
-        await asyncio.to_thread(self._sync_peers, DeviceConfig(self._private_key, config.port, self._plan.settings))
+        wanted = DeviceConfig(self._private_key, config.port, self._plan.settings)
+        if wanted.peers or not self._was_recently_confirmed(wanted):
+            await asyncio.to_thread(self._sync_peers, wanted)
+
+    def _was_recently_confirmed(self, wanted: DeviceConfig) -> bool:
+        if self._confirmed is None:
+            return False
+        settings, at_s = self._confirmed
+        return settings == wanted and self._clock.monotonic() - at_s < PEERLESS_CHECK_INTERVAL_S
 
     def _sync_peers(self, wanted: DeviceConfig) -> None:
         name = self._device.name
         actual, statuses = wg.show(name)
+        self._confirmed = (actual, self._clock.monotonic()) if actual == wanted else None
         self.connected = frozenset(key for key, status in statuses.items() if status.has_handshake)
         if actual.port != wanted.port and (problem := port_problem(wanted.port)):
             raise precondition(problem)
@@ -149,6 +161,7 @@ class MeshTunnel:
 
     def close(self) -> None:
         """Stop watching wireguard-go. The tunnel stays up."""
+        self._confirmed = None
         if self._driver_connection is not None:
             asyncio.get_running_loop().remove_reader(self._driver_connection)
             self._driver_connection.close()
