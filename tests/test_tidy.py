@@ -84,6 +84,7 @@ PURE: Final = (
     "swarmpy/provision/checks.py",
     "swarmpy/provision/firewall.py",
     "swarmpy/provision/programs.py",
+    "worker/firewall/kept.py",
     "worker/firewall/plan.py",
     "worker/programs/containerd.py",
     "swarmpy/shipping/bind_mounts.py",

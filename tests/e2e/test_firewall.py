@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 import sys
 from contextlib import ExitStack
@@ -13,9 +14,11 @@ from swarmpy.daemon.client import SupervisorClient
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.provision.firewall import commands, needed_rules
 from swarmpy.provision.shell import script
+from swarmpy.worker.firewall.host import FirewallHost
 from swarmpy.worker.machine.namespace import open_in
 from tests.e2e.test_provision import LAPTOP, Site, is_blank
 from tests.support import echo_server
+from tests.support.swarm import is_listening
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("sshd", "mesh", "ufw")]
 
@@ -62,12 +65,35 @@ def restart_data_plane(server):
     blocking_until(lambda: pid_file.exists() and pid_file.read_text() != before, what="a new data plane")
 
 
+def start_web_servers(site, server, ports):
+    """Install a program as /opt/httpd, and start it on each port. The pid files are /run/httpd-PORT."""
+    server.run(f"cp {shutil.which('busybox')} /opt/httpd")
+    for port in ports:
+        start = f"/opt/httpd -f -p {port} -h /opt/none </dev/null >/dev/null 2>&1 & echo $! >/run/httpd-{port}"
+        server.run(f"mkdir -p /opt/none; {start}", in_pid_namespace=True)
+        blocking_until(lambda port=port: accepts(site, server, port), what="the program listens")
+
+
+def accepts(site, server, port):
+    return open_in(site.network.locate(LAPTOP).netns, lambda: is_listening(server.address, port))
+
+
+def has_ufw_loaded(site, number):
+    return open_in(site.network.locate(number).netns, FirewallHost(None, "").has_ufw_loaded)
+
+
+@pytest.mark.needs("busybox")
 def test_ufw_follows_the_swarm_and_spares_other_rules(site):
     first, second, _ = site.servers
+    start_web_servers(site, first, (7000, 7002, 7003))
     output = site.cli("swarm", "init", "--host", first.login, "--mesh", "--firewall")
-    assert "server1: ufw is active, and allows the swarm's ports. It also keeps open: 22/tcp (sshd)." in output
+    assert "server1: ufw is active, and allows the swarm's ports. It also keeps open: 22/tcp (sshd), 7000/tcp" in output
     swarm_rules = {"allow 2377:2378/tcp comment 'swarmpy'", "allow 4788/udp comment 'swarmpy'"}
-    assert ufw_rules(first) == {"allow 22/tcp comment 'kept open for sshd'", *swarm_rules}
+    ssh_rule = "allow 22/tcp comment 'kept open for sshd'"
+    kept_rules = {f"allow {port}/tcp comment 'kept open for httpd (/opt/httpd)'" for port in (7000, 7002, 7003)}
+    assert ufw_rules(first) == {ssh_rule, *kept_rules, *swarm_rules}
+    first.run("kill $(cat /run/httpd-7000 /run/httpd-7002); rm /opt/httpd", in_pid_namespace=True)
+    blocking_until(lambda: not accepts(site, first, 7000), what="the port is free")
 
     # The user's ufw is active, so a new manager must open its port before it has a session.
     laptop = site.network.address(LAPTOP)
@@ -101,6 +127,11 @@ def test_ufw_follows_the_swarm_and_spares_other_rules(site):
     blocking_until(lambda: len(ufw_rules(second)) == 3, what="the manager's ports are closed")
     site.cli("node", "uninstall", second.login)
     assert (ufw_rules(second), "Status: active" in as_root(second, "ufw status")) == (own_rules, True)
+
+    site.cli("swarm", "leave", "--force")
+    assert {rule.split()[1] for rule in ufw_rules(first) if "allow" in rule} == {"22/tcp", "7003/tcp"}
+    as_root(second, "iptables -F INPUT")
+    assert (has_ufw_loaded(site, 1), has_ufw_loaded(site, 2)) == (True, False)
 
 
 def test_other_firewalls_are_refused_and_get_commands_that_open_them(site):

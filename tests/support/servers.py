@@ -107,9 +107,10 @@ class Server:
         """Return the path of one of the server's files."""
         return Path(f"/proc/{self._process.pid}/root{name}")
 
-    def run(self, script: str) -> str:
+    def run(self, script: str, *, in_pid_namespace: bool = False) -> str:
         """Run a shell script in the server's network and mount namespaces."""
-        command = ("nsenter", f"--target={self._process.pid}", "--net", "--mount", "/bin/sh", "-c", script)
+        pids = (f"--pid=/proc/{self._process.pid}/ns/pid_for_children",) if in_pid_namespace else ()
+        command = ("nsenter", f"--target={self._process.pid}", "--net", "--mount", *pids, "/bin/sh", "-c", script)
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
     def give_guest_sudo(self, password: str) -> None:

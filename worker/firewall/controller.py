@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from typing import Final
 
 import structlog
@@ -97,11 +97,15 @@ class FirewallController:
         await self._checked.wait()
         self._checked.clear()
 
-    async def stop(self) -> None:
-        """Wait for the current pass, and change nothing more. The session must have ended."""
+    async def stop(self) -> Set[PortRule]:
+        """Wait for the current pass, change nothing more, and return the argument for `NodeUfwRules.remove`.
+
+        The session must have ended.
+        """
         self._settings = None
         async with self._lock:
             self.report = None
+        return self._rules.abandoned_ports
 
     async def run(self) -> None:
         """Maintain the rules until cancelled. They stay in ufw afterwards."""
@@ -138,7 +142,7 @@ class FirewallController:
             needed, now_s, last = self._needed(settings), self._clock.monotonic(), self._last_pass
             if last is None or needed != last[0] or now_s - last[1] >= CHECK_INTERVAL_S:
                 self._last_pass = (needed, now_s)
-                self.report = await self._rules.apply(needed)
+                self.report = await self._rules.apply(needed, now_s)
 
     def _needed(self, settings: FirewallSettings) -> NeededRules:
         task_ports = [port for ports in self._task_ports.values() for port in ports]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
@@ -14,14 +14,13 @@ from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model.firewall import PortRule
+from swarmpy.worker.firewall.kept import VPN_SERVERS
 from swarmpy.worker.firewall.plan import SSH_SERVER, HostListener
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.listening_ports import socket_holders, tcp_listeners, udp_listeners
-from swarmpy.worker.machine.ufw import run_program
+from swarmpy.worker.machine.ufw import find_program, run_program
 
 _FIRST_EPHEMERAL_PORT: Final = 32768
-_VPN_SERVERS: Final = ("boringtun", "openvpn", "tailscaled", "wireguard")
-"""They listen on UDP ports in the ephemeral range, and the administrator's login may depend on them."""
 _DATA_PLANE: Final = "swarmpy.worker.dataplane"
 
 
@@ -34,6 +33,21 @@ class FirewallHost:
     def tcp_ports(self) -> set[int]:
         """Return the TCP ports in use, which is much faster than `listeners`."""
         return {one.port for one in tcp_listeners()}
+
+    def sockets(self, ports: Collection[PortRule]) -> set[int]:
+        """Return the inodes of the sockets that listen on these ports, which is much faster than `listeners`."""
+        return {
+            listener.inode
+            for protocol, found in (("tcp", tcp_listeners()), ("udp", udp_listeners()))
+            for listener in found
+            if PortRule.for_port(protocol, listener.port) in ports
+        }
+
+    def is_removed(self, program: str, executable: str) -> bool:
+        """Return whether a program is known to be gone. Releases before 0.7.0 recorded no executable."""
+        if executable:
+            return not os.path.exists(executable)  # noqa: PTH110  # `Path.exists` raises for some errors
+        return program == "docker-proxy" and find_program("dockerd") is None
 
     def listeners(self) -> set[HostListener]:
         """Return the listeners on other addresses than loopback and the node's mesh address. Scans all of `/proc`."""
@@ -54,9 +68,10 @@ class FirewallHost:
             if (program, protocol) == ("systemd", "tcp") and one.port in _ssh_socket_ports():
                 program = SSH_SERVER
             is_ephemeral = protocol == "udp" and one.port >= _FIRST_EPHEMERAL_PORT
-            is_client = is_ephemeral and processes and not program.startswith(_VPN_SERVERS)
+            is_client = is_ephemeral and processes and not program.startswith(VPN_SERVERS)
             if one.inode in still_open and not is_client:
-                listeners.add(HostListener(protocol, one.port, program, self._is_own(one.port, pids, processes)))
+                is_own, executable = self._is_own(one.port, pids, processes), _executable(max(pids)) if pids else ""
+                listeners.add(HostListener(protocol, one.port, program, is_own, executable))
         return listeners
 
     def _is_own(self, port: int, pids: Sequence[int], processes: Sequence[tuple[str, str]]) -> bool:
@@ -75,6 +90,17 @@ class FirewallHost:
 
         with NetfilterSocket.open() as sock:
             return other_firewall(sock)
+
+    def has_ufw_loaded(self) -> bool:
+        """Return whether ufw's rules are in the kernel. Only a host with iptables-legacy needs a program for that."""
+        from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
+        from swarmpy.worker.network.nft.firewalls import UFW_FIRST_CHAIN, input_reaches_ufw
+        from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
+
+        with NetfilterSocket.open() as sock:
+            if input_reaches_ufw(sock):
+                return True
+        return LegacyIptables().are_used() and UFW_FIRST_CHAIN in run_program("iptables", "-S", "INPUT")
 
     def container_ports(self) -> set[PortRule]:
         """Return the ports that go straight to a container from all of the host's addresses, and so bypass ufw."""
@@ -127,6 +153,16 @@ def _was_assigned(pid: int, port: int) -> bool:
     """Return whether a process is a task that got this port. It may listen before the endpoints list the port."""
     variables = proc.read(pid, "environ").split(b"\0")
     return any(one.startswith(b"PORT_") and one.endswith(b"=%d" % port) for one in variables)
+
+
+def _executable(pid: int) -> str:
+    """Return the path of a process's executable; empty if that is not a file of the host, as in a container."""
+    link = Path(f"/proc/{pid}/exe")
+    try:
+        path = link.readlink()
+        return str(path) if path.samefile(link) else ""
+    except OSError:  # the process has exited, or its file was deleted
+        return ""
 
 
 def _describe(pids: Sequence[int]) -> list[tuple[str, str]]:

@@ -1,7 +1,7 @@
 """The rules that a node needs in ufw, and the changes that lead there. Pure.
 
 The comment of a ufw rule names its owner. The node adds and deletes those with `OWN_COMMENT`. It adds those that start
-with `KEPT_COMMENT` for other programs, and never deletes them. All others are the user's.
+with `KEPT_COMMENT` for other programs, and `kept.py` decides when they end. All others are the user's.
 
 ufw applies the first rule that matches, and appends new ones. The user's rules affect the node's `allow 443/tcp` so:
 
@@ -38,12 +38,14 @@ class HostListener(NamedTuple):
     Attributes:
         program: its name; `kernel` for a socket that no process holds, such as WireGuard's.
         is_own: it is one of this node's ports for DNS, routes, published ports or other nodes.
+        executable: the path of the program's file; empty if that is unknown.
     """
 
     protocol: str
     port: int
     program: str
     is_own: bool = False
+    executable: str = ""
 
 
 class NeededRules(NamedTuple):
@@ -117,10 +119,10 @@ def _public(address: str) -> str:
 
 
 def own_rules(existing: Iterable[UfwRule]) -> set[PortRule]:
-    return {rule for one in existing if one.comment == OWN_COMMENT and (rule := _as_port_rule(one))}
+    return {rule for one in existing if one.comment == OWN_COMMENT and (rule := as_port_rule(one))}
 
 
-def _as_port_rule(rule: UfwRule) -> PortRule | None:
+def as_port_rule(rule: UfwRule) -> PortRule | None:
     if rule.is_narrowed or len(rule.ports) > 1:
         return None
     first, last = rule.ports[0] if rule.ports else (0, 0)
@@ -132,7 +134,7 @@ def allowed_rules(needed: NeededRules, existing: Sequence[UfwRule]) -> set[PortR
     others = [rule for rule in existing if rule.comment != OWN_COMMENT]
     for_clients = {rule for rule in needed.clients | needed.published if not _is_decided(others, rule)}
     # ufw would replace a rule that differs only in its action or comment.
-    return (for_clients | needed.nodes) - {_as_port_rule(rule) for rule in others}
+    return (for_clients | needed.nodes) - {as_port_rule(rule) for rule in others}
 
 
 def _names(rule: UfwRule, port: PortRule) -> bool:
@@ -152,7 +154,7 @@ def shadowing_rules(existing: Sequence[UfwRule]) -> dict[PortRule, bool]:
     """
     shadowing, before_catch_all = set(), set()
     for position, own in enumerate(existing):
-        if own.comment != OWN_COMMENT or (port := _as_port_rule(own)) is None:
+        if own.comment != OWN_COMMENT or (port := as_port_rule(own)) is None:
             continue
         for later in existing[position + 1 :]:
             if later.denies and later.is_ipv6 == own.is_ipv6 and later.protocol in ("", port.protocol):
@@ -234,8 +236,8 @@ def exposing_rules(published: Iterable[PortRule], listeners: Iterable[HostListen
 
 def ports_to_keep(
     listeners: Collection[HostListener], needed: NeededRules, existing: Sequence[UfwRule]
-) -> dict[PortRule, str]:
-    """Return the rules that keep other programs reachable once ufw is enabled, each with the program's name."""
+) -> dict[PortRule, HostListener]:
+    """Return the rules that keep other programs reachable once ufw is enabled, each with its program."""
     others = [rule for rule in existing if rule.comment != OWN_COMMENT]
     swarm_ports = [rule for rule in needed.nodes | needed.clients | needed.private if not rule.source]
     kept = {}
@@ -243,10 +245,10 @@ def ports_to_keep(
         rule = PortRule.for_port(one.protocol, one.port)
         is_swarms = one.is_own or any(_covers(own, rule) for own in swarm_ports)
         if not (is_swarms or (one.protocol, one.port) in _CLIENT_PORTS or _is_decided(others, rule)):
-            kept[rule] = one.program
+            kept[rule] = one
     # Even if the user has a rule for the port: that may be for another source than today's login.
-    unruled = ssh_rules(listeners) - {_as_port_rule(rule) for rule in others}
-    return kept | dict.fromkeys(sorted(unruled), SSH_SERVER)
+    unruled = ssh_rules(listeners) - {as_port_rule(rule) for rule in others}
+    return kept | {rule: HostListener("tcp", rule.first, SSH_SERVER) for rule in sorted(unruled)}
 
 
 def _covers(rule: PortRule, port: PortRule) -> bool:
@@ -265,13 +267,6 @@ def new_ssh_rules(listeners: Iterable[HostListener], existing: Sequence[UfwRule]
         return set()
     listening = [one for one in listeners if one.program == SSH_SERVER]
     return {rule for rule in ssh_rules(listening) if listening and not _is_decided(existing, rule)}
-
-
-def kept_ports(existing: Iterable[UfwRule]) -> tuple[str, ...]:
-    """Describe the rules that the node has added for other programs."""
-    kept = (rule for rule in existing if rule.comment.startswith(KEPT_COMMENT) and rule.ports)
-    texts = (f"{rule.ports[0][0]}/{rule.protocol} ({rule.comment.removeprefix(KEPT_COMMENT)})" for rule in kept)
-    return tuple(dict.fromkeys(texts))
 
 
 def lockout_risk(settings: Mapping[str, str], existing: Iterable[UfwRule], ssh: Collection[PortRule]) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
@@ -20,9 +20,9 @@ from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import write_atomic
 from swarmpy.model.firewall import FirewallReport, PortRule
-from swarmpy.worker.firewall import plan
+from swarmpy.worker.firewall import kept, plan
 from swarmpy.worker.firewall.host import FirewallHost
-from swarmpy.worker.firewall.plan import NeededRules
+from swarmpy.worker.firewall.plan import HostListener, NeededRules
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.ufw import Ufw, UfwRule
 
@@ -36,12 +36,20 @@ class NodeUfwRules:
     def __init__(self, ufw: Ufw, host: FirewallHost, marker: Path) -> None:
         self._ufw, self._host, self._marker = ufw, host, marker
         self._tcp_ports: set[int] = set()
+        self._kept_ports = kept.KeptPortTracker()
+        self._scanned_sockets: set[int] | None = None
+        self._scanned_listeners: set[HostListener] = set()
 
     @classmethod
     def of_node(cls, node_env: NodeEnvironment, key: str) -> NodeUfwRules:
         return cls(Ufw(), FirewallHost(node_env, key), node_env.state_dir / "worker" / "firewall")
 
-    async def apply(self, needed: NeededRules) -> FirewallReport:
+    @property
+    def abandoned_ports(self) -> Set[PortRule]:
+        """The kept ports that their programs have not used for a long time."""
+        return self._kept_ports.abandoned
+
+    async def apply(self, needed: NeededRules, now_s: float) -> FirewallReport:
         """Bring the rules up to date, and enable ufw if it never was active.
 
         Raises:
@@ -52,7 +60,8 @@ class NodeUfwRules:
         if not self._ufw.is_installed():
             raise precondition("ufw is not installed: run `apt-get install ufw`")
         settings, existing = await asyncio.to_thread(lambda: (self._ufw.settings(), self._ufw.rules()))
-        is_active, was_active = await asyncio.to_thread(self._ufw.is_active), await self._was_active()
+        is_active = settings.get("ENABLED") == "yes" and await asyncio.to_thread(self._host.has_ufw_loaded)
+        was_active = await self._was_active()
         # While ufw is disabled, the rules stay current, so that it is safe to enable. It cannot change unloaded ones.
         if is_active or settings.get("ENABLED") != "yes":
             await self._update(needed, existing)
@@ -65,10 +74,11 @@ class NodeUfwRules:
         if not was_active:
             await self._mark(_ENABLED)
         await self._follow_ssh()
+        await self._follow_kept_programs(needed, now_s)
         container_ports, updated = await asyncio.to_thread(lambda: (self._host.container_ports(), self._ufw.rules()))
         if conflicts := "; ".join(plan.conflicts(needed, container_ports, updated)):
             raise precondition(conflicts)
-        return FirewallReport(kept_open=plan.kept_ports(updated))
+        return FirewallReport(kept_open=kept.describe(updated))
 
     async def open_early(self, rule: PortRule) -> None:
         """Add one rule before the node has a session. A failure is logged, and the first `apply` reports its cause."""
@@ -83,15 +93,25 @@ class NodeUfwRules:
 
     async def release(self) -> None:
         """Leave ufw and its rules as they are. The next `apply` may enable it again."""
+        self._kept_ports = kept.KeptPortTracker()
         if self._marker.exists() and await self._was_active():
             await self._mark(b"")
 
-    async def remove(self) -> None:
-        """Delete the node's rules. ufw stays enabled, with the rules for SSH and other programs."""
+    async def remove(self, abandoned_ports: Set[PortRule] = frozenset()) -> None:
+        """Delete the node's rules, and those for programs that are gone. ufw stays enabled, with all others.
+
+        Args:
+            abandoned_ports: the property of that name of the instance that has maintained the rules.
+        """
         if not self._marker.exists():
             return
         try:
-            await self._change(("delete", "allow"), plan.own_rules(await asyncio.to_thread(self._ufw.rules)))
+            existing = await asyncio.to_thread(self._ufw.rules)
+            await self._change(("delete", "allow"), plan.own_rules(existing))
+            rules = kept.changeable_rules(existing)
+            if gone := await self._ports_of_removed_programs(rules) | (rules.keys() & abandoned_ports):
+                listeners = await asyncio.to_thread(self._host.listeners)
+                await self._delete_kept(kept.closed_on_leaving(gone, listeners), rules)
         except SwarmError as error:
             _log.warning("firewall_cleanup_failed", error=error.message)
         else:
@@ -118,8 +138,8 @@ class NodeUfwRules:
         listeners = await asyncio.to_thread(self._host.listeners)
         if risk := plan.lockout_risk(settings, existing, plan.ssh_rules(listeners)):
             raise precondition(f"ufw is inactive, and {risk}: check `ufw show added`, and run `ufw enable` yourself")
-        for rule, program in plan.ports_to_keep(listeners, needed, existing).items():
-            await self._change(("allow",), [rule], plan.KEPT_COMMENT + program)
+        for rule, listener in plan.ports_to_keep(listeners, needed, existing).items():
+            await self._change(("allow",), [rule], kept.KeptRule.for_listener(listener).comment)
         await asyncio.to_thread(self._host.accept_task_traffic)
         await self._run("--force", "enable")
 
@@ -129,6 +149,27 @@ class NodeUfwRules:
             rules = await asyncio.to_thread(lambda: plan.new_ssh_rules(self._host.listeners(), self._ufw.rules()))
             await self._change(("allow",), rules, plan.KEPT_COMMENT + plan.SSH_SERVER)
         self._tcp_ports = ports
+
+    async def _follow_kept_programs(self, needed: NeededRules, now_s: float) -> None:
+        existing = await asyncio.to_thread(self._ufw.rules)
+        rules = kept.changeable_rules(existing)
+        sockets = await asyncio.to_thread(self._host.sockets, rules) if rules else set()
+        if sockets != self._scanned_sockets:
+            self._scanned_listeners = await asyncio.to_thread(self._host.listeners) if sockets else set()
+            self._scanned_sockets = sockets
+        removed = await self._ports_of_removed_programs(rules)
+        wanted = kept.swarm_ports(removed, needed, existing) if removed else set()
+        changes = self._kept_ports.step(rules, self._scanned_listeners, removed=removed, wanted=wanted, now_s=now_s)
+        for port, comment in changes.comments.items():
+            await self._change(("allow",), [port], comment)  # ufw replaces the comment, and the port stays open
+        await self._delete_kept(changes.deleted, rules)
+
+    async def _ports_of_removed_programs(self, rules: Mapping[PortRule, kept.KeptRule]) -> set[PortRule]:
+        return await asyncio.to_thread(lambda: {port for port, rule in rules.items() if self._host.is_removed(*rule)})
+
+    async def _delete_kept(self, ports: Iterable[PortRule], rules: Mapping[PortRule, kept.KeptRule]) -> None:
+        for port in sorted(ports):
+            await self._change(("delete", "allow"), [port], rules[port].comment)
 
     async def _change(self, verb: Sequence[str], rules: Iterable[PortRule], comment: str = plan.OWN_COMMENT) -> None:
         """Add or delete rules. ufw deletes a rule only if it has the given comment."""

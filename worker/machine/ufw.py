@@ -101,11 +101,7 @@ class Ufw:
         return not actual <= shipped
 
     def is_installed(self) -> bool:
-        return _find("ufw") is not None
-
-    def is_active(self) -> bool:
-        """Return whether ufw is enabled and its rules are in the kernel, which `nft flush ruleset` undoes."""
-        return self.settings().get("ENABLED") == "yes" and "ufw-before-input" in run_program("iptables", "-S", "INPUT")
+        return find_program("ufw") is not None
 
     def run(self, *arguments: str) -> None:
         """Run ufw, unless the disk is full: it would truncate its rules, report success, and block SSH after a boot."""
@@ -129,7 +125,7 @@ def run_program(name: str, *arguments: str) -> str:
     command = " ".join((name, *arguments))
     try:
         done = subprocess.run(
-            [_find(name) or name, *arguments],
+            [find_program(name) or name, *arguments],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -145,5 +141,5 @@ def run_program(name: str, *arguments: str) -> str:
     return done.stdout
 
 
-def _find(name: str) -> str | None:
+def find_program(name: str) -> str | None:
     return shutil.which(name) or shutil.which(name, path=os.pathsep.join(("/usr/sbin", "/sbin")))

@@ -334,8 +334,7 @@ class Membership:
         try:
             if self.member is not None:
                 await self.member.departure.announce_leave(is_join_aborted=is_join_aborted)
-                await self.member.firewall.stop()
-            await self._ufw.remove()
+            await self._ufw.remove(frozenset() if self.member is None else await self.member.firewall.stop())
             if identity.role is NodeRole.MANAGER:
                 await self._manager.erase()
             await self._keys.erase()

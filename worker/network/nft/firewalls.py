@@ -17,6 +17,7 @@ from swarmpy.worker.network.nft.forwarding import CHAIN, TABLE
 
 OUR_PREFIX: Final = "swarmpy"
 """The prefix of our table names, and of the comments on our rules in other tables."""
+UFW_FIRST_CHAIN: Final = "ufw-before-input"
 _FAMILIES: Final = {"ip": IPV4, "inet": INET}
 _POLICY_DROP: Final = 0
 _UFW_USER_CHAIN: Final = "ufw-user-input"
@@ -64,6 +65,11 @@ def detect_conflicts(sock: Netfilter, *, legacy: bool, careful: bool, ignores_uf
 def has_ufw(sock: Netfilter) -> bool:
     """Return whether ufw's rules are loaded. Its main chains stay when it is disabled, but this one does not."""
     return any((row.table, row.name) == (TABLE, _UFW_USER_CHAIN) for row in dump.chains(sock))
+
+
+def input_reaches_ufw(sock: Netfilter) -> bool:
+    """Return whether iptables' INPUT chain jumps to ufw's rules, which `iptables -F` and `nft flush ruleset` undo."""
+    return any(UFW_FIRST_CHAIN in rule.goes_to for rule in dump.rules(sock, TABLE, "INPUT"))
 
 
 def _is_ufws_alone(sock: Netfilter, family: str, row: dump.NftChainInfo) -> bool:

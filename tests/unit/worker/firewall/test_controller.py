@@ -18,7 +18,7 @@ from swarmpy.model.endpoints import EndpointsUpdate, HostPort, NodeAddress, Serv
 from swarmpy.model.firewall import FirewallSettings, PortRule
 from swarmpy.model.mesh import MeshConfig, MeshPeer
 from swarmpy.worker.firewall import host as host_module
-from swarmpy.worker.firewall import plan
+from swarmpy.worker.firewall import kept, plan
 from swarmpy.worker.firewall.controller import CHECK_INTERVAL_S, FirewallController
 from swarmpy.worker.firewall.host import FirewallHost
 from swarmpy.worker.firewall.plan import HostListener
@@ -30,6 +30,11 @@ from tests.support.sshd import write_script
 
 MESH = MeshConfig("10.253.0.0/20", 4788, 1420)
 SSH = "2222/tcp: kept open for sshd"
+
+
+@pytest.fixture(autouse=True)
+def short_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kept, "UNUSED_S", 8 * CHECK_INTERVAL_S)  # an hour would take 360 passes
 
 
 def user_rule(action: str, port: int, source: str = "") -> UfwRule:
@@ -48,7 +53,8 @@ class FakeUfw(Ufw):
         self.added: dict[str, UfwRule] = {}
 
     def rules(self, *, ipv4_only: bool = False) -> list[UfwRule]:
-        return [*self.users, *self.added.values()]
+        for_ipv6 = (rule._replace(is_ipv6=True) for rule in self.added.values() if rule.comment.startswith("kept"))
+        return [*self.users, *self.added.values(), *for_ipv6]
 
     def settings(self) -> dict[str, str]:
         return self.config
@@ -68,6 +74,7 @@ class FakeUfw(Ufw):
         if arguments[0] == "delete":
             del self.added[text]
             return
+        self.added = {key: rule for key, rule in self.added.items() if key.partition(": ")[0] != " ".join(words)}
         short = dict(zip(("port", "proto"), words[0].split("/"), strict=False))
         fields = short if len(words) == 1 else dict(zip(words[::2], words[1::2], strict=True))
         values = (fields.get(name, "any") for name in ("proto", "port", "to", "sport", "from"))
@@ -78,11 +85,24 @@ class Host(FirewallHost):
     def __init__(self, directory: Path) -> None:
         self.ufw, self.clock, self.other, self.route_ports = FakeUfw(), FakeClock(), "", ()
         self.ports = {HostListener("tcp", 2222, "sshd")}
-        self.rules = NodeUfwRules(self.ufw, self, directory / "marker")
+        self.removed: set[str] = set()
+        self.scans = 0
+        self.marker = directory / "marker"
+        self.rules = NodeUfwRules(self.ufw, self, self.marker)
         self.controller = FirewallController("me", self.rules, "", lambda: 2377, lambda: self.route_ports, self.clock)
 
     def listeners(self) -> set[HostListener]:
-        return self.ports
+        self.scans += 1
+        return set(self.ports)
+
+    def sockets(self, ports) -> set[int]:
+        return {hash(found) for found in self.ports if PortRule.for_port(found.protocol, found.port) in ports}
+
+    def is_removed(self, program: str, executable: str) -> bool:
+        return (executable or program) in self.removed
+
+    def has_ufw_loaded(self) -> bool:
+        return self.ufw.is_active()
 
     def tcp_ports(self) -> set[int]:
         return {one.port for one in self.ports}
@@ -104,6 +124,16 @@ class Host(FirewallHost):
             await self.clock.advance(CHECK_INTERVAL_S)
             self.controller.wake()
             await self.clock.run_until_complete(self.controller.wait_for_check())
+        return set(self.ufw.added)
+
+    async def wait_long(self, **endpoints) -> set[str]:
+        await self.sync(**endpoints)
+        await self.clock.advance(kept.UNUSED_S)
+        return await self.sync(**endpoints)
+
+    async def leave(self) -> set[str]:
+        """Leave the swarm as a worker does, with another instance than the controller's."""
+        await NodeUfwRules(self.ufw, self, self.marker).remove(await self.controller.stop())
         return set(self.ufw.added)
 
     @property
@@ -144,9 +174,7 @@ async def test_rules_follow_the_role_the_routes_and_the_published_ports(tmp_path
         }
         host.route_ports = ()
         assert await host.sync(FirewallSettings(is_managed=True, user_port=2376)) == {SSH, "4788/udp"}
-        await host.controller.stop()
-        await host.rules.remove()
-        assert (set(host.ufw.added), host.ufw.is_active()) == ({SSH}, True)
+        assert (await host.leave(), host.ufw.is_active()) == ({SSH}, True)
 
 
 async def test_peers_have_rules_until_the_conversion_to_the_mesh_has_ended(tmp_path: Path) -> None:
@@ -296,6 +324,125 @@ async def test_sshd_is_followed_to_ports_for_which_the_user_has_no_rule(tmp_path
         assert await host.sync() == {"4788/udp", "22/tcp: kept open for sshd", SSH}
 
 
+PROXY = HostListener("tcp", 8443, "docker-proxy", executable="/usr/bin/docker-proxy")
+PROXY_RULE = "8443/tcp: kept open for docker-proxy (/usr/bin/docker-proxy)"
+OWN_LISTENER = HostListener("tcp", PROXY.port, "python", is_own=True)
+
+
+@asynccontextmanager
+async def after_a_stop(directory: Path, listener: HostListener = PROXY) -> AsyncIterator[Host]:
+    """Yield a host on which a program has stopped whose port was kept open."""
+    async with running(directory) as host:
+        host.ports.add(listener)
+        await host.sync()
+        host.ports.remove(listener)
+        yield host
+
+
+async def test_a_kept_rule_ends_a_while_after_its_program_was_removed(tmp_path: Path) -> None:
+    async with after_a_stop(tmp_path) as host:
+        host.removed.add(PROXY.executable)
+        assert PROXY_RULE in await host.sync()
+        assert await host.wait_long() == {SSH, "4788/udp"}
+        assert host.controller.report.kept_open == ("2222/tcp (sshd)",)
+
+
+async def test_a_kept_rule_stays_while_its_program_is_only_stopped(tmp_path: Path) -> None:
+    async with after_a_stop(tmp_path) as host:
+        assert PROXY_RULE in await host.wait_long()
+
+
+async def test_a_kept_rule_follows_the_program_on_its_port(tmp_path: Path) -> None:
+    async with after_a_stop(tmp_path) as host:
+        host.removed.add(PROXY.executable)
+        await host.sync()
+        host.ports.add(moved := PROXY._replace(executable="/usr/libexec/docker-proxy"))
+        await host.sync()
+        host.ports.remove(moved)
+        assert "8443/tcp: kept open for docker-proxy (/usr/libexec/docker-proxy)" in await host.wait_long()
+        host.ports |= {HostListener("tcp", PROXY.port, name, executable=f"/bin/{name}") for name in ("sshd", "web")}
+        assert "8443/tcp: kept open for sshd" in await host.sync()
+
+
+async def test_the_swarm_takes_over_the_rule_of_a_removed_program(tmp_path: Path) -> None:
+    async with after_a_stop(tmp_path) as host:
+        host.ports.add(OWN_LISTENER)
+        host.route_ports = (PROXY.port,)
+        assert PROXY_RULE in await host.sync()
+        host.removed.add(PROXY.executable)
+        assert await host.sync() == {SSH, "4788/udp", "8443/tcp"}
+
+
+@pytest.mark.parametrize(("target", "user_rules"), [(5432, []), (80, [user_rule("allow", PROXY.port, "192.0.2.1")])])
+async def test_a_kept_rule_stays_while_only_it_opens_a_published_port(tmp_path: Path, target: int, user_rules) -> None:
+    async with after_a_stop(tmp_path) as host:
+        host.ports.add(OWN_LISTENER)
+        host.removed, host.ufw.users = {PROXY.executable}, user_rules
+        assert PROXY_RULE in await host.wait_long(services=service(ServicePort(target, PROXY.port)))
+        host.ports.remove(OWN_LISTENER)
+        assert PROXY_RULE in await host.sync()  # as between `stack rm` and the next deploy
+
+
+@pytest.mark.parametrize(
+    ("is_removed", "has_waited", "is_back", "stays"),
+    [(False, False, False, True), (True, False, False, False), (False, True, False, False), (True, True, True, True)],
+    ids=["briefly-down", "removed", "long-unused", "in-use-again"],
+)
+async def test_leaving_deletes_the_rules_of_programs_that_are_gone(
+    tmp_path: Path, is_removed: bool, has_waited: bool, is_back: bool, stays: bool
+) -> None:
+    async with after_a_stop(tmp_path) as host:
+        host.ports.add(OWN_LISTENER)
+        await (host.wait_long() if has_waited else host.sync())
+        await host.controller.stop()
+        host.removed = {PROXY.executable} if is_removed else set()
+        host.ports |= {PROXY} if is_back else set()
+        assert await host.leave() == ({SSH, PROXY_RULE} if stays else {SSH})
+
+
+@pytest.mark.parametrize(
+    ("protocol", "port", "program"),
+    [("tcp", 2200, "sshd"), ("tcp", 2200, "dropbear"), ("udp", 1194, "openvpn"), ("udp", 51820, "kernel")],
+)
+async def test_a_rule_for_logins_is_never_deleted(tmp_path: Path, protocol: str, port: int, program: str) -> None:
+    async with after_a_stop(tmp_path, HostListener(protocol, port, program, executable="/bin/server")) as host:
+        host.removed = {program, "/bin/server"}
+        await host.wait_long()
+        assert f"{port}/{protocol}: kept open for {program}" in await host.leave()
+
+
+def test_a_kept_rule_that_the_user_has_changed_is_left_alone() -> None:
+    def in_both_versions(rule: UfwRule) -> list[UfwRule]:
+        return [rule, rule._replace(is_ipv6=True)]
+
+    rule = user_rule("allow", 80)._replace(comment="kept open for nginx")
+    assert kept.changeable_rules(in_both_versions(rule)) == {PortRule.for_port("tcp", 80): kept.KeptRule("nginx")}
+    assert kept.changeable_rules([rule]) == {}  # a new comment would open the port for IPv6 again
+    for change in ({"action": "limit"}, {"source": "192.0.2.1"}, {"comment": ""}, {"ports": ((22, 22),)}):
+        assert kept.changeable_rules(in_both_versions(rule._replace(**change))) == {}
+
+
+def test_an_unusual_path_stays_out_of_the_comment() -> None:
+    assert kept.KeptRule.for_listener(PROXY._replace(executable="/it's/proxy")).comment == "kept open for docker-proxy"
+
+
+def test_without_a_recorded_executable_only_dockers_removal_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
+    host, installed = FirewallHost(SimpleNamespace(), "key"), {"dockerd": "/usr/sbin/dockerd"}
+    monkeypatch.setattr(host_module, "find_program", installed.get)
+    assert not host.is_removed("docker-proxy", "")
+    installed.clear()
+    assert (host.is_removed("docker-proxy", ""), host.is_removed("nginx", "")) == (True, False)
+
+
+async def test_an_idle_node_does_not_scan_its_processes(tmp_path: Path) -> None:
+    async with running(tmp_path) as host:
+        host.ports.add(PROXY)
+        await host.sync()
+        scans = host.scans
+        await host.sync()
+        assert host.scans == scans
+
+
 def test_ufw_is_not_run_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     write_script(tmp_path / "ufw", f": >{tmp_path}/truncated")
@@ -316,6 +463,7 @@ def test_a_closed_socket_is_not_the_kernels_and_a_vpns_is_not_a_clients(monkeypa
     monkeypatch.setattr(host_module, "tcp_listeners", list)
     monkeypatch.setattr(host_module, "udp_listeners", lambda: list(sockets.values()))
     monkeypatch.setattr(host_module, "socket_holders", scan)
+    monkeypatch.setattr(host_module, "_executable", lambda _: "")
     monkeypatch.setattr(
         host_module, "_describe", lambda pids: [({2: "wireguard-go", 3: "dig"}[one], "") for one in pids]
     )
@@ -330,6 +478,7 @@ def test_the_ports_that_systemd_holds_for_sshd_are_sshds(tmp_path: Path, monkeyp
     monkeypatch.setattr(host_module, "udp_listeners", list)
     monkeypatch.setattr(host_module, "socket_holders", lambda inodes: dict.fromkeys(inodes, (1,)))
     monkeypatch.setattr(host_module, "_describe", lambda _: [("systemd", "/sbin/init")])
+    monkeypatch.setattr(host_module, "_executable", lambda _: "")
     found = FirewallHost(SimpleNamespace(is_on_mesh=False, state_dir="/state"), "key").listeners()
     assert found == {HostListener("tcp", 2222, "sshd"), HostListener("tcp", 9090, "systemd")}
 
