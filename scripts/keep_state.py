@@ -14,6 +14,7 @@ Needs root and the programs in `NEEDED`.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import io
 import json
 import os
@@ -21,6 +22,7 @@ import shutil
 import sys
 import tarfile
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -55,10 +57,22 @@ TRANSIENT_FILES: Final = ("run", "lock", "reserve")
 NEEDED: Final = ("containers", "mesh", "haproxy", "named", "pebble", "restic", "rsync")
 
 
+@contextmanager
+def locked_state_root() -> Iterator[None]:
+    """Take the machine-wide lock on `STATE_ROOT`, and empty that directory."""
+    lock = os.open(STATE_ROOT.with_suffix(".lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        shutil.rmtree(STATE_ROOT, ignore_errors=True)
+        STATE_ROOT.mkdir()
+        yield
+    finally:
+        os.close(lock)
+
+
 async def main(archive: Path) -> None:
     if unmet := needs.unmet(*NEEDED):
         sys.exit(f"cannot create the archive: {needs.remedies(unmet)}")
-    STATE_ROOT.mkdir()
     spec = ClusterSpec(node_cert_expiry_s=CERT_LIFETIME_S, mesh=MeshSpec(port=4700))
     cluster = InstalledCluster(spec, Namespaces(), STATE_ROOT)
     supervising = asyncio.create_task(cluster.supervise())  # a node blocks once too many notifications are unread
@@ -229,4 +243,5 @@ def _to_builtins_with_defaults(value: Any) -> Any:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(Path(sys.argv[1])))
+    with locked_state_root():
+        asyncio.run(main(Path(sys.argv[1])))

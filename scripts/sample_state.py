@@ -40,7 +40,7 @@ from swarmpy.model.spec import (
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.bind import PRIMARY, ZONE, credentials, named_command, new_key, write_zones
-from tests.support.images import Entry, ImageBuilder, directory, write_layout_tar
+from tests.support.images import Entry, ImageBuilder, busybox_image, directory, write_layout_tar
 from tests.support.installations import make_release
 from tests.support.swarm import is_listening
 from tests.support.swarm_images import upload
@@ -90,6 +90,61 @@ services:
     configs: [settings]
     deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
 configs: {settings: {file: ./pages/index.html}}
+"""
+WIKI_FILE: Final = """\
+x-common: &common
+  image: wiki:$VERSION
+  stop_signal: SIGKILL
+  deploy: {placement: {constraints: [node.hostname==node2]}, update_config: {monitor: 1s}}
+services:
+  db:
+    <<: *common
+    command: [sh, -c, "echo rows >/data/rows; printf 'SQLite format 3\\\\0%4096s' >/lost.db; exec sleep 1000"]
+    restart: on-failure
+    volumes: ["code:/www"]
+    x-swarmpy: {backup: {schedule: "0 3 29 2 *", keep: 7300d}}
+  web:
+    <<: *common
+    command: httpd -f -p 80 -h /www
+    depends_on: [db]
+    x-swarmpy: {routes: [{host: wiki.example, port: 80, tls: "off"}]}
+volumes: {code: }
+"""
+"""The image declares the volume /data. `db` also writes a database outside its volumes, and `code` hides new files."""
+FAILING_IMPORT_FILE: Final = """\
+services:
+  db:
+    image: wiki:1
+    command: [sh, -c, "[ -e /data/PG_VERSION ] || { echo 1 >/data/PG_VERSION; exit 1; }; exec httpd -f -p 80"]
+    stop_signal: SIGKILL
+    restart: always
+    healthcheck: {test: "netstat -ltn | grep :80", interval: 200ms}
+    deploy: {placement: {constraints: [node.hostname==node2]}, update_config: {monitor: 1s}}
+"""
+FAILING_DUMP_FILE: Final = """\
+services:
+  db:
+    image: wiki:$VERSION
+    command: sleep 1000
+    stop_signal: SIGKILL
+    deploy: {placement: {constraints: [node.hostname==node2]}, update_config: {monitor: 1s}}
+    volumes: ["rows:/data"]
+    x-swarmpy: {backup: {schedule: "0 3 29 2 *", dump: exit 1, restore: exit 1}}
+volumes: {rows: }
+"""
+BLOG_FILE: Final = """\
+x-common: &common
+  image: pause:1
+  stop_signal: SIGKILL
+  deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
+services:
+  web:
+    <<: *common
+    environment: [VERSION=$VERSION]
+    configs: [{source: page, target: /page}]
+    x-swarmpy: {update: {canary: 1}}
+  %s
+configs: {page: {file: ./settings, name: blog-page-$VERSION}}
 """
 SETUP_COMMANDS: Final = (
     "node update --label-add zone=a node1",
@@ -296,6 +351,10 @@ async def populate(cluster: Cluster) -> None:
     await _begin_rebalance(node)
     await _take_port(cluster)
     await _deploy_project(node, root)
+    await _import_wiki_images(cluster[1], root)
+    await _update_and_roll_back(node, root)
+    await _fail_deploys(node, root)
+    await _begin_deploy(node, root)
     await until(lambda: _has_replicas(node, RUNNING), what="the services are running")
     await until(lambda: _has_alerts(node), what="an alert is stored")
     await _compact_log(node)
@@ -477,6 +536,52 @@ async def _deploy_project(node: Node, root: Path) -> None:
     await node.cli("stack", "rollback", "site")
 
 
+async def _import_wiki_images(worker: Node, root: Path) -> None:
+    """Give a worker two versions of an image with a shell. On the manager, they would double the archive's size."""
+    for version in (1, 2):
+        files = [directory("www"), Entry("www/index.html", b"%d" % version)]
+        write_layout_tar(root / "wiki.tar", {f"wiki:{version}": busybox_image(files=files, Volumes={"/data": {}})})
+        await worker.cli("image", "import", str(root / "wiki.tar"), f"wiki:{version}")
+
+
+async def _deploy(node: Node, file: Path, text: str, *options: str, version: int = 1, status: int = 0) -> None:
+    """Write a stack file, and deploy it as the stack that it is named after."""
+    await asyncio.to_thread(file.write_text, text)
+    command = ("stack", "deploy", "--resolve-image", "never", *options, "-c", str(file), file.stem)
+    done = await node.cli(*command, environ={"VERSION": str(version)}, check=False, timeout_s=180.0)
+    assert done.status == status, f"{file.stem}: {done.out}{done.err}"
+
+
+async def _update_and_roll_back(node: Node, root: Path) -> None:
+    """Update a ready-made image, return to its backups, and update it again, which leaves a restore point."""
+    file = root / "wiki.yaml"
+    await _deploy(node, file, WIKI_FILE)
+    await _deploy(node, file, WIKI_FILE, version=2)
+    await node.cli("stack", "rollback", "--with-data", "wiki", stdin=b"y\n", timeout_s=180.0)
+    await _deploy(node, file, WIKI_FILE, version=2)
+
+    async def is_reported() -> bool:
+        return "/lost.db" in (await node.cli("alert", "issues", check=False)).out
+
+    await until(is_reported, what="the unsaved file is reported")
+    await node.cli("service", "acknowledge", "wiki_db")
+
+
+async def _fail_deploys(node: Node, root: Path) -> None:
+    """Fail one deploy in its backup, whose request then stays stored, and one in its first start on new data."""
+    await _deploy(node, root / "shelf.yaml", FAILING_DUMP_FILE)
+    await _deploy(node, root / "shelf.yaml", FAILING_DUMP_FILE, version=2, status=1)
+    await _deploy(node, root / "import.yaml", FAILING_IMPORT_FILE, status=1)
+    await node.cli("service", "acknowledge", "import_db")
+
+
+async def _begin_deploy(node: Node, root: Path) -> None:
+    """Leave a deploy that waits for the promotion of a canary, after which it prunes a service and a config."""
+    file = root / "blog.yaml"
+    await _deploy(node, file, BLOG_FILE % "old: *common")
+    await _deploy(node, file, BLOG_FILE % "", "--prune", version=2)
+
+
 async def _report_firewalls(cluster: Cluster) -> None:
     """Have the nodes manage ufw. Each finds another firewall in charge, and only reports that."""
     for node in cluster.nodes:
@@ -535,14 +640,13 @@ async def _compact_log(node: Node) -> None:
 
 
 async def _begin_reboot(node: Node, worker: Node) -> None:
-    """Leave a reboot that was canceled after its order, and whose node has not come back."""
+    """Leave a reboot whose node has not come back. A canceled reboot would end as soon as the node is down."""
 
     async def is_ordered() -> bool:
         return (await node.client.nodes.get(worker.name)).reboot_step is RebootStep.REBOOTING
 
     await node.cli("node", "reboot", "--detach", "--yes", "--force", worker.name)
     await until(is_ordered, what="the reboot is ordered")
-    await node.cli("node", "reboot", "--cancel")
     await asyncio.to_thread(worker.power_off)
 
 

@@ -15,6 +15,7 @@ from scripts.sample_state import BACKED_UP
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.config import ConfigSpec
+from swarmpy.model.deploys import DeployResult
 from swarmpy.model.hook import is_hook_job
 from tests.support.managers import wait_for_tasks
 from tests.support.release_states import STATES, level_of, missing_fields, unpack_at_original_path
@@ -46,11 +47,15 @@ async def test_node_resumes_from_state_of_an_earlier_release(archive: Path) -> N
                 await _has_its_data(cluster, node, json.loads((root / LOCAL).read_text()))
             else:
                 await _keeps_hostnames_of_level_5(node)
+            if level_of(archive) >= 10:
+                await node.cli("node", "reboot", "--cancel")  # other operations wait for node3 to come back
             if level_of(archive) >= 8:
                 await _has_what_level_8_added(cluster, node, stored)
             if level_of(archive) >= 9:
                 await wait_for_tasks(cluster, "site_pages", 1)
                 assert "Add the site" in (await node.cli("stack", "history", "site")).out
+            if level_of(archive) >= 10:
+                await _has_what_level_10_added(cluster, node)
         finally:
             await cluster.close()
             try:
@@ -95,6 +100,19 @@ async def _has_what_level_8_added(cluster: Cluster, node: Node, stored) -> None:
     await node.cli("volume", "restore", "--as", "again", "--node", node.name, "ledger")
     restored = Path((await node.client.volumes.get("again")).mountpoint, "saved")
     assert await asyncio.to_thread(restored.read_text) == BACKED_UP
+
+
+async def _has_what_level_10_added(cluster: Cluster, node: Node) -> None:
+    """The stop has ended the canary that a deploy was waiting for, so this release must undo that deploy."""
+
+    async def is_undone() -> bool:
+        return (await node.client.deploys.list("blog"))[0].result is DeployResult.ROLLED_BACK
+
+    service = (await node.client.services.get("wiki_db")).service
+    assert (service.image_volumes, service.acknowledged_files) == (("/data",), ("/lost.db",))
+    await until(is_undone, what="the deploy that the earlier release began is undone")
+    await wait_for_tasks(cluster, "blog_web", 1)
+    await wait_for_tasks(cluster, "blog_old", 1)  # a successful deploy would have pruned it
 
 
 async def _keeps_hostnames_of_level_5(node: Node) -> None:

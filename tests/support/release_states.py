@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
 import shutil
 import tarfile
 from collections.abc import Iterator
@@ -11,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from scripts.keep_state import STATE_ROOT
+from scripts.keep_state import STATE_ROOT, locked_state_root
 from tests.support.archives import extract
 
 STATES: Final = sorted((Path(__file__).parents[1] / "testdata" / "states").glob("*.tar.xz"))
@@ -30,16 +28,10 @@ def unpack(archive: Path, directory: Path) -> None:
 @contextmanager
 def unpack_at_original_path(archive: Path) -> Iterator[Path]:
     """Extract a state to the path where it was created, holding a machine-wide lock on that path."""
-    lock = os.open(STATE_ROOT.with_suffix(".lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        shutil.rmtree(STATE_ROOT, ignore_errors=True)
-        STATE_ROOT.mkdir()
+    with locked_state_root():
         unpack(archive, STATE_ROOT)
         yield STATE_ROOT
         shutil.rmtree(STATE_ROOT)
-    finally:
-        os.close(lock)
 
 
 def missing_fields(old: Any, new: Any, path: str = "") -> list[str]:
