@@ -17,7 +17,7 @@ QUICK: Final = {
     "HTTPS": ("test_acme_orders.py", "test_routes_containers.py"),
     "Secrets": ("test_secrets.py",),
     "Data": ("test_data_questions.py", "test_missing_data.py"),
-    "Servers": ("test_guide.py", "test_mesh_capture.py"),
+    "Servers": ("test_firewall.py", "test_mesh_capture.py"),
     "Monitoring": ("test_alerts.py", "test_kept_logs.py"),
     "Teams": ("test_audit.py",),
     "Adoption": ("test_adopt_compose.py",),
