@@ -8,8 +8,10 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from email.utils import formatdate
 from functools import partial
+from pathlib import Path
 
 import pytest
+import requests.certs
 from aiohttp import web
 
 from swarmpy.clock import SystemClock
@@ -77,6 +79,15 @@ async def running_rig(tmp_path):
 def rate_limited(retry_after):
     problem = {"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many\x1b[2J orders"}
     return lambda: web.json_response(problem, status=429, headers={"Retry-After": retry_after})
+
+
+@pytest.fixture(autouse=True)
+def single_public_root(tmp_path, monkeypatch):
+    """Trust one public root instead of all. Parsing them for each connection took most of these tests' time."""
+    root, end, _ = Path(requests.certs.where()).read_text().partition("-----END CERTIFICATE-----\n")
+    (tmp_path / "root.pem").write_text(root + end)
+    for variable in ("REQUESTS_CA_BUNDLE", "SSL_CERT_FILE"):
+        monkeypatch.setenv(variable, str(tmp_path / "root.pem"))
 
 
 async def test_wrong_settings_are_reported_with_their_fix(tmp_path):
