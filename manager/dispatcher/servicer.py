@@ -28,9 +28,10 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level, find_cluster
 from swarmpy.manager.volumes.reports import report_from_proto
 from swarmpy.model import features
+from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
 from swarmpy.model.states import NodeState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.task import TaskStatus, sanitize_text
 from swarmpy.rpc.convert import from_proto
 from swarmpy.security.names import CertificateSubject
 
@@ -40,6 +41,8 @@ PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0
 LARGE_UPDATE_BYTES: Final = 1024 * 1024
 MAX_CONCURRENT_LARGE_UPDATES: Final = 16
+MAX_PROGRAM_FAULTS: Final = 24
+MAX_FAULT_USES: Final = 16
 """Maximum sessions sending large updates of endpoints or routes at once.
 
 Each holds a copy, and a new leader sends full sets to all nodes.
@@ -273,6 +276,18 @@ def _updated_manager_status(manager: ManagerStatus | None, hello: pb.Hello) -> M
     return msgspec.structs.replace(manager, addr=hello.manager_addr, feature_level=level)
 
 
+def _checked_faults(faults: Sequence[ProgramFault]) -> tuple[ProgramFault, ...]:
+    """Return a bounded number of faults with short, printable texts, since they are copied into tasks and alerts."""
+
+    def checked(fault: ProgramFault) -> ProgramFault:
+        program, problem, package, action = map(
+            sanitize_text, (fault.program, fault.problem, fault.package, fault.action)
+        )
+        return ProgramFault(program, problem, tuple(map(sanitize_text, fault.uses[:MAX_FAULT_USES])), package, action)
+
+    return tuple(map(checked, faults[:MAX_PROGRAM_FAULTS]))
+
+
 def _register_node(
     node_id: str, hello: pb.Hello, description: NodeDescription, source: str, now_s: float
 ) -> Callable[[Transaction], None]:
@@ -286,7 +301,7 @@ def _register_node(
             firewall_problems=description.firewall_problems if level >= features.FIREWALL_PROBLEMS else (),
             mesh=checked_report(description.mesh) if level >= features.MESH else None,
             firewall=description.firewall if level >= features.MANAGED_FIREWALLS else None,
-            program_faults=description.program_faults if level >= features.PROGRAM_FAULTS else (),
+            program_faults=_checked_faults(description.program_faults) if level >= features.PROGRAM_FAULTS else (),
         )
         registered = msgspec.structs.replace(
             node,

@@ -18,7 +18,7 @@ from swarmpy.model.release_progress import release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
-from swarmpy.model.states import NodeState, RunState, UpdateOrder, VolumeAffinity
+from swarmpy.model.states import NodeState, RunState, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.units import format_duration
 
@@ -82,6 +82,24 @@ def start_hook(tx: Transaction, service: Service, job_id: str, now_s: float) -> 
         timeout_s=hook.timeout_s,
     )
     tx.update(SERVICES, replace(service, hook_run=run))
+
+
+def awaits_repair(view: StoreView, service: Service) -> bool:
+    """Return whether a node's program keeps a running hook from starting, including the delay after a rejection."""
+    run = service.hook_run
+    tasks = view.find(TASKS, "service_id", run.job_id) if run is not None and is_running(service) else ()
+    latest = sorted(tasks, key=lambda task: task.created_at)[-2:]
+    if not latest or latest[-1].desired_state > TaskState.RUNNING:
+        return False
+    is_delayed = latest[-1].desired_state is TaskState.READY and not latest[-1].readiness_problem
+    return latest[-1].has_program_fault or (is_delayed and latest[0].has_program_fault)
+
+
+def restart_timeout(service_id: str, now_s: float, tx: Transaction) -> None:
+    """Give a running hook its whole timeout from now on."""
+    service = tx.get(SERVICES, service_id)
+    if service is not None and service.hook_run is not None and is_running(service):
+        tx.update(SERVICES, replace(service, hook_run=replace(service.hook_run, started_at=now_s)))
 
 
 def ended_run(

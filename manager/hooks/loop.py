@@ -31,7 +31,7 @@ _log = structlog.get_logger()
 
 
 class HookRunner:
-    """Runs each version's hook at most once. It keeps no state of its own, so any leader can continue.
+    """Runs each version's hook at most once. Its progress is stored, so any leader can continue.
 
     Args:
         read_last_lines: returns the end of a task's output, or nothing if that cannot be read in a few seconds.
@@ -50,7 +50,7 @@ class HookRunner:
         self._read_last_lines = read_last_lines
         self._grace_ends_s = clock.monotonic() + TAKEOVER_GRACE_S
         self._leader_since = clock.now()
-        self._awaited_repair_at: dict[str, float] = {}  # when a hook last waited for a node's program, by job ID
+        self._awaiting_repair: set[str] = set()  # the services whose hooks wait for a node's program
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
@@ -70,6 +70,7 @@ class HookRunner:
                         active.add(change.id)
                     else:
                         active.discard(change.id)
+                        self._awaiting_repair.discard(change.id)
 
     async def _reconcile(self, service_id: str) -> None:
         view = self._store.view()
@@ -78,6 +79,11 @@ class HookRunner:
             return
         if jobs.can_start(view, service):
             await self._store.update(partial(self._start, service_id))
+        elif jobs.awaits_repair(view, service):
+            self._awaiting_repair.add(service_id)
+        elif service_id in self._awaiting_repair:
+            self._awaiting_repair.remove(service_id)
+            await self._store.update(partial(jobs.restart_timeout, service_id, self._clock.now()))
         elif (run := self._ended_run(service)) is not None:
             if run.task_id:
                 lines = await self._quote_output(run.task_id)
@@ -102,14 +108,7 @@ class HookRunner:
             return None
         job, tasks = view.get(SERVICES, run.job_id), view.find(TASKS, "service_id", run.job_id)
         may_time_out = run.started_at >= self._leader_since or self._clock.monotonic() >= self._grace_ends_s
-        now = self._clock.now()
-        if any(task.is_wanted and task.has_program_fault for task in tasks):
-            self._awaited_repair_at[run.job_id] = now
-        may_time_out &= now >= self._awaited_repair_at.get(run.job_id, 0.0) + run.timeout_s
-        ended = jobs.ended_run(run, job, tasks, now, may_time_out=may_time_out)
-        if ended is not None:
-            self._awaited_repair_at.pop(run.job_id, None)
-        return ended
+        return jobs.ended_run(run, job, tasks, self._clock.now(), may_time_out=may_time_out)
 
 
 def _is_active(service: Service) -> bool:

@@ -87,9 +87,11 @@ def _is_stuck(task: Task, *, outdated: bool) -> bool:
     """Return whether a job's task is stuck.
 
     It is if it is waiting to be retried. If the job has changed since the task was created (`outdated`), a running
-    retry and a task that cannot start also count.
+    retry and a task that cannot start also count. A wait for the repair of a node's program counts only then.
     """
     is_retry = task.restarts > 0
+    if task.has_program_fault:
+        return outdated
     if task.state.is_stopped:
         return True
     if task.state >= TaskState.STARTING:

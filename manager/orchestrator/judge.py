@@ -206,6 +206,9 @@ def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
             return _judge_listener(context, head)
         due_at = context.proof.stays_up_at(head)
         return _GOOD if due_at <= context.now else Finding(VerdictState.PENDING, due_at=due_at)
+    if context.dependency_awaits_repair:
+        context.symptoms.clear(head.place)
+        return Finding(VerdictState.PENDING, due_at=context.now + _DEPENDENCY_POLL_INTERVAL_S)
     finding = _judge_readiness(context, head)
     if head.state is TaskState.RUNNING:
         early = _judge_listener(context, head) if _lacks_listener(context, head) else judge_symptom(context, head)

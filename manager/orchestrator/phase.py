@@ -91,6 +91,10 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
     """Return the status of a slot in which no failure has been found."""
     wanted_tasks = [task for task in tasks if task.is_wanted and context.disposition(task) is not NodeEffectOnTask.LOST]
     head = wanted_tasks[-1] if wanted_tasks else tasks[-1]
+    newest = tasks[-1]
+    if newest.awaits_program and not newest.is_wanted and not context.is_outdated(newest):
+        # The slot is not outdated again: the update would replace the rejected task at once, without its restart delay.
+        return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, newest.id, math.inf, newest.readiness_problem)
     if context.is_outdated(head):
         # Replacing a task that has not started disrupts nothing, unless an older task is still serving in the slot.
         runs = any(task.state >= TaskState.STARTING for task in wanted_tasks) or not wanted_tasks

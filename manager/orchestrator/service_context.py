@@ -123,6 +123,12 @@ class ServiceContext:
         return self.symptoms.excused_until
 
     @cached_property
+    def dependency_awaits_repair(self) -> bool:
+        """Whether a server of the stack is down until a node's program is repaired."""
+        waiting = ((peer, tasks) for peer, tasks in self._peers() if any(task.awaits_program for task in tasks))
+        return any(restarting_until(peer, tasks, self.now) >= self.now for peer, tasks in waiting)
+
+    @cached_property
     def first_served_by(self) -> Mapping[TargetPort, int]:
         """For each port, the earliest version with another template of which a stored task has listened on it."""
         others = (task for task in self.tasks() if task.ready_since and self.has_other_template(task.spec_version))

@@ -68,4 +68,4 @@ def restarting_until(service: Service, tasks: Collection[Task], now: float) -> f
         and now < task.created_at + progress_deadline_s(service)
         for task in wanted
     )
-    return now if is_starting or any(task.has_program_fault for task in wanted) else 0.0
+    return now if is_starting or any(task.awaits_program for task in tasks) else 0.0

@@ -34,11 +34,13 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.volumes.location import claims_by
+from swarmpy.model.host_programs import ProgramFault, ProgramUse, describe_faults
 from swarmpy.model.members import has_members, member_names
 from swarmpy.model.node import Capability, Node, turn_key
 from swarmpy.model.operation import OperationKind
 from swarmpy.model.reboot import NodeReboot, RebootStep
 from swarmpy.model.release_progress import is_canary, is_retired, release_stage
+from swarmpy.model.required_capabilities import program_uses
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RestartCondition, UpdateState
 from swarmpy.model.task import Task
@@ -138,10 +140,22 @@ def conflicts(view: StoreView, node: Node, reboot: NodeReboot) -> Iterator[str]:
         staying = [task for task in tasks if stays_with_its_data(view, task)]
         if staying and node.spec.availability is Availability.PAUSE:
             yield f"it is paused, so {service.name} could not return to its data there: set its availability to active"
+        if not reboot.is_forced and (faults := describe_faults(_faults_after_boot(node, service))):
+            yield f"{faults} on it, so {service.name} could not start there again: repair that, or pass --force"
         members = sorted({task.slot for task in (tasks if reboot.has_begun else staying) if task.is_endpoint})
         if len(members) > 1 and has_members(service.spec) and not reboot.is_forced:
             names = member_names(service.name, members)
             yield f"it has the members {names}, and stopping them together can cost a quorum: pass --force to do that"
+
+
+def _faults_after_boot(node: Node, service: Service) -> list[ProgramFault]:
+    """Return the faults that would keep a service's tasks from starting on a node after its reboot.
+
+    A fault that names no package is left out, because the reboot may be its repair.
+    """
+    uses = program_uses(service.spec.task)
+    needed = {*uses, ProgramUse.BOOT} if uses else set()
+    return [fault for fault in node.description.program_faults if fault.package and needed.intersection(fault.uses)]
 
 
 def summarize_reboots(view: StoreView) -> str:

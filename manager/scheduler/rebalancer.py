@@ -18,7 +18,9 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_spec
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.node import Node
+from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.service import Service
+from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import ModeKind
 
 _log: Final = structlog.get_logger()
@@ -41,7 +43,9 @@ class Rebalancer:
         self._store = store
         self._clock = clock
         self._plan = plan
-        self._available_since_s: dict[str, float] = {}  # monotonic; for nodes that accept tasks
+        self._available_since_s: dict[
+            str, float
+        ] = {}  # monotonic; for nodes that accept tasks and can start containers
         self._new: set[str] = set()  # those that have not triggered a rebalance yet
         self._pending_services: dict[str, None] = {}  # services still to check
 
@@ -78,7 +82,7 @@ class Rebalancer:
                 self._track_node(change.id, change.after)
 
     def _track_node(self, node_id: str, node: Node | None) -> None:
-        if node is None or not accepts_tasks(node):
+        if node is None or not accepts_tasks(node) or blocking_faults(node.description.program_faults, TaskSpec()):
             self._available_since_s.pop(node_id, None)
             self._new.discard(node_id)
         elif node_id not in self._available_since_s:

@@ -34,6 +34,8 @@ from swarmpy.manager.transfers.requests import missing_sources, obstacle
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.affinity import has_affinity
 from swarmpy.manager.volumes.users import VolumeUser, is_away, volume_users
+from swarmpy.model.host_programs import describe_faults
+from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.states import Availability, TaskState
 from swarmpy.model.task import sanitize_text
 from swarmpy.model.volume_copy import VolumeCopy
@@ -93,6 +95,10 @@ def stop_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
         service = view.get(SERVICES, user.task.service_id)
         if service is not None and user.task.is_wanted and service.spec.mode.kind.is_job:
             return f"waits for the job {service.name} to finish"
+    node = view.get(NODES, transfer.node_id)
+    for user in (user for user in users if user.task.is_endpoint):
+        if node is not None and (faults := blocking_faults(node.description.program_faults, user.version.task)):
+            return f"waits for the repair of node {node.name}, where {describe_faults(faults)}"
     return Operations(view).wait(holds.of_transfer(view, transfer), now_s)
 
 

@@ -14,6 +14,7 @@ from swarmpy.client.release_reports import awaits_verdict, hook_output, release_
 from swarmpy.client.results import Change
 from swarmpy.client.rollout import Rollout, is_stopping
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
+from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
@@ -27,6 +28,7 @@ from swarmpy.model.release_progress import (
     requested_action,
 )
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
+from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.retries import describe_given_up, is_retried
 from swarmpy.model.run_once import has_finished_a_batch, restart_policy
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
@@ -185,7 +187,7 @@ class Convergence:
             version=self._spec_version,
             new_tasks=tuple(task for task in tasks if self._is_submitted(task)),
             old_tasks=tuple(task for task in tasks if not self._is_submitted(task)),
-            outages={task.id: outage for task in tasks if (outage := self._outage(task))},
+            outages={task.id: outage for task in tasks if (outage := self._outage(task) or self._node_fault(task))},
             exit_count=self._exits.count,
             last_exits=self._exits.latest,
         )
@@ -364,6 +366,14 @@ class Convergence:
         """Return a reason if the task's node is down. A task that is kept there still has its last state."""
         node = self._nodes.get(task.node_id)
         return f"node {node.name} is down" if node is not None and node.state is NodeState.DOWN else ""
+
+    def _node_fault(self, task: Task) -> str:
+        """Return a reason if a program of the task's node keeps the task from becoming ready."""
+        if (node := self._nodes.get(task.node_id)) is None or task.ready:
+            return ""
+        if faults := blocking_faults(node.description.program_faults, self._service.spec.task):
+            return f"waits for the repair of node {node.name}, where {describe_faults(faults)}"
+        return f"waits for the repair of node {node.name} ({task.not_ready_reason})" if task.has_program_fault else ""
 
     def _is_current(self, task: Task) -> bool:
         """Return whether a task matches the current spec and is not due to move to another node."""

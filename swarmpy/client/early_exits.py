@@ -61,8 +61,8 @@ class EarlyExits:
 
 
 def has_exited_unexpectedly(service: Service, task: Task) -> bool:
-    """Return whether a task has ended without being told to, other than by finishing its work."""
-    if task.desired_reason or task.desired_state is TaskState.REMOVE:
+    """Return whether a task has ended without being told to, other than by finishing its work or for its node."""
+    if task.desired_reason or task.desired_state is TaskState.REMOVE or task.has_program_fault:
         return False
     if task.state is TaskState.COMPLETE:
         return restart_policy(service, task).condition is RestartCondition.ANY

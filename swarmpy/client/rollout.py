@@ -20,7 +20,8 @@ class Rollout:
         version: the version that the change asked for. After a rollback, the service has a later one.
         new_tasks: the tasks that run that version.
         old_tasks: all others, including those that a rollback has started.
-        outages: by task ID, a message for each task whose node is known to be down.
+        outages: by task ID, a message for each task whose node is known to be down, or to need a repair before
+            the task can become ready.
         exit_count: how many new tasks have ended by themselves.
         last_exits: the last of those in each slot.
     """

@@ -255,6 +255,11 @@ class Task(Model, frozen=True):
         )
 
     @property
+    def awaits_program(self) -> bool:
+        """Whether the task has a program fault and is not replaced yet, as during its restart delay."""
+        return self.has_program_fault and self.desired_state <= TaskState.RUNNING
+
+    @property
     def is_endpoint(self) -> bool:
         """Whether the task may receive connections."""
         return self.ready and self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING

@@ -23,6 +23,7 @@ from swarmpy.manager.dispatcher.servicer import DispatcherServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Capability, Node, NodeDescription
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.spec import ServiceSpec
@@ -113,11 +114,15 @@ class ScriptedWorker:
         welcome: bool = True,
         edge: bool = False,
         firewall_problems: tuple[str, ...] = (),
+        program_faults: tuple[ProgramFault, ...] = (),
     ) -> None:
         capabilities = (Capability.PROCESS, *((Capability.DATA_PLANE,) if plane else ()))
         capabilities += (Capability.EDGE,) if edge else ()
         description = NodeDescription(
-            hostname="host", capabilities=tuple(str(c) for c in capabilities), firewall_problems=firewall_problems
+            hostname="host",
+            capabilities=tuple(str(c) for c in capabilities),
+            firewall_problems=firewall_problems,
+            program_faults=program_faults,
         )
         message = pb.Hello(
             protocol_min=1,

@@ -167,7 +167,7 @@ def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
         if is_awaited or (task.is_endpoint and task.closed_ports and _has_lost_a_port(rollout, task)):
             kind = _Kind.LISTENS_ELSEWHERE if task.status_reason == Reason.LISTENS_ELSEWHERE else _Kind.SLOW
             yield _Problem(kind, task.readiness_problem, task)
-        elif task.is_wanted:
+        elif task.is_wanted or task.awaits_program:
             yield from _task_problems(task, rollout.outages.get(task.id, ""), is_job=bool(rollout.progress.run))
 
 

@@ -38,6 +38,11 @@ class Actor:
         methods = vars(type(self)).items()
         return {getattr(self, name): method.weight for name, method in methods if hasattr(method, "weight")}
 
+    async def step(self) -> None:
+        """Run one of this class's operations."""
+        weights = self.operations()
+        await self.rng.choices(list(weights), list(weights.values()))[0]()
+
     async def _call(self, caller: Principal, method: str, *, may_refuse: object = False, **fields):
         """Return the response, or None if the call was refused. That breaks rule 14 unless `may_refuse` is true."""
         specs, model = self._specs(), self.model

@@ -120,6 +120,7 @@ class SimulatedCluster:
         self.pair_test_s = 0.0
         self._term: list[asyncio.Task] = []
         self.clients: list[asyncio.Task] = []
+        self.extra_loops: list[Callable[[Scheduler], Coroutine[object, object, None]]] = []  # for the next leaders
 
     async def elect_leader(self) -> None:
         """Replace everything that a leader keeps in memory."""
@@ -170,6 +171,7 @@ class SimulatedCluster:
             orders = AcmeOrders(store, clock, os.urandom, dispatcher, self.ca.connect, run_inline, self.dns)
             loops += (CertificateLoop(store, clock, os.urandom, orders),)
         work = [*(loop.run() for loop in loops), *(worker.connect(sessions) for worker in self.workers.values())]
+        work += (start(scheduler) for start in self.extra_loops)
         self._term = [self._group.create_task(one) for one in work]
 
     async def restore_state(self, snapshot: Snapshot) -> None:

@@ -26,10 +26,6 @@ class Domains(Actor):
         await self.cluster.elect_leader()
         await self._call(ADMIN, "CreateSecret", spec=to_proto(SecretSpec(name=SECRET, data=b"token")))
 
-    async def step(self) -> None:
-        weights = self.operations()
-        await self.rng.choices(list(weights), list(weights.values()))[0]()
-
     @operation(3)
     async def change_wildcards(self) -> None:
         cluster = get_cluster(self.cluster.store.view())

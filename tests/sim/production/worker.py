@@ -2,6 +2,7 @@
 
 An image's tag says how its tasks behave: `app:7-9000` listens on port 9000, and `app:8-8000-crash` exits at once.
 With `-latecrash` a task exits after it has become ready, and with `-deaf` it becomes ready without any listener.
+A task with the command `sleep 20` completes after that many seconds.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.firewall import FirewallSettings
+from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.model.image_volumes import unnamed_data_paths
 from swarmpy.model.node import Capability, NodeDescription, Platform
 from swarmpy.model.place import SlotId
@@ -39,6 +41,7 @@ from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.dataplane.endpoints import EndpointTable
+from swarmpy.worker.programs.monitor import explain_faults
 from swarmpy.worker.session.messages import local_volumes
 from swarmpy.worker.volume import inventory
 from tests.sim.production.mesh import MeshDevice
@@ -55,6 +58,7 @@ DESCRIPTION = NodeDescription(
     platform=Platform("linux", "x86_64"),
     image_port=2380,
 )
+MISSING_RUNTIME = ProgramFault("runc", "is missing", (ProgramUse.DEFAULT_RUNTIME.value,), "runc")
 
 
 @dataclass
@@ -142,6 +146,7 @@ class Worker:
         self.ignores_reboots = self.fails_new_tasks = False
         self.refused_versions: set[tuple[str, str]] = set()  # a service and an image whose new tasks fail
         self.returns_at: float | None = None
+        self.has_runtime = True
         self.release, self._created_at = __version__, 0.0
         self.transfer_calls: list[str] = []
         self._versions: dict[str, ServiceVersion] = {}
@@ -179,6 +184,19 @@ class Worker:
         """Run the last release that had no mesh."""
         capabilities = tuple(one for one in DESCRIPTION.capabilities if one != Capability.MESH)
         self._description = replace(self._description, capabilities=capabilities, engine_version="0.3.0")
+
+    @property
+    def has_noticed_fault(self) -> bool:
+        return bool(self._description.program_faults)
+
+    def break_runtime(self, *, is_noticed: bool = True) -> None:
+        """Remove the runtime. Running tasks continue. If the node does not notice that, its next task does."""
+        self.has_runtime = False
+        if is_noticed:
+            self._description = replace(self._description, program_faults=(MISSING_RUNTIME,))
+
+    def repair_runtime(self) -> None:
+        self.has_runtime, self._description = True, replace(self._description, program_faults=())
 
     def disconnect(self, *, loses_power: bool) -> None:
         if self._outbox is not None:
@@ -259,6 +277,7 @@ class Worker:
 
     def _run(self, process: Process, now_s: float) -> None:
         status, uptime_s = process.status, now_s - process.status.at
+        command = (*process.version.task.container.command, *process.version.task.container.args)
         is_refused = self.fails_new_tasks or (process.version.name, process.image) in self.refused_versions
         fails_at_once = not status.ready and (process.image.endswith("-crash") or is_refused)
         fails_late = process.image.endswith("-latecrash") and uptime_s >= LATE_CRASH_S
@@ -267,6 +286,8 @@ class Worker:
             self._set_status(process, state=TaskState.FAILED, ready=False, **eviction)
         elif fails_at_once or fails_late or process.has_corrupt_data:
             self._set_status(process, state=TaskState.FAILED, ready=False, exit_code=1, error="exit code 1")
+        elif command[:1] == ("sleep",) and uptime_s >= float(command[1]):
+            self._set_status(process, state=TaskState.COMPLETE, ready=False, exit_code=0)
         elif not status.ready and uptime_s >= STARTUP_S:
             closed = tuple(port.target_port for port in status.host_ports if process.image.endswith("-deaf"))
             self._set_status(process, ready=True, ready_since=now_s, closed_ports=closed)
@@ -321,6 +342,9 @@ class Worker:
 
     def _prepare(self, process: Process, *, reports_image_volumes: bool) -> None:
         version = process.version = self._versions[process.version.id]
+        if not self.has_runtime:
+            self._reject_for_runtime(process)
+            return
         if reports_image_volumes and (paths := unnamed_data_paths(version.task, declared_volumes(process.image))):
             self._set_status(process, state=TaskState.PREPARING, image_volumes=tuple(paths))
             return
@@ -328,18 +352,26 @@ class Worker:
         self._set_status(process, state=TaskState.READY, host_ports=ports, image_volumes=())
 
     def _start(self, process: Process, required: Mapping[str, pb.VolumeCopy]) -> None:
+        if not self.has_runtime:
+            self._reject_for_runtime(process)
+            return
         for name, copy in required.items():
             if name not in self.volumes or not self.volumes[name].continues(from_proto(copy, VolumeCopy)):
-                message, reason = f"this node no longer has the data of volume {name}", Reason.DATA_MISSING.value
-                self._set_status(
-                    process, state=TaskState.REJECTED, error=message, not_ready_reason=message, reason=reason
-                )
+                self._reject(process, f"this node no longer has the data of volume {name}", Reason.DATA_MISSING)
                 return
         use = {"used_at": self._clock.now(), "used_by": slot_key(process.version.name, process.slot)}
         for name, mount in zip(process.volumes, process.version.task.container.mounts, strict=True):
             self.ensure_volume(name, **({} if mount.read_only else use))
         self._set_status(process, state=TaskState.RUNNING)
         self._observer.started(process)
+
+    def _reject_for_runtime(self, process: Process) -> None:
+        self.break_runtime()
+        self._reject(process, explain_faults([MISSING_RUNTIME]), Reason.PROGRAM_FAULT)
+
+    def _reject(self, process: Process, message: str, reason: Reason) -> None:
+        status = {"error": message, "not_ready_reason": message, "reason": reason.value}
+        self._set_status(process, state=TaskState.REJECTED, **status)
 
     def _stop(self, process: Process) -> None:
         if process.status.ready:

@@ -16,15 +16,17 @@ from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code
+from swarmpy.manager.dispatcher.servicer import MAX_FAULT_USES, MAX_PROGRAM_FAULTS
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import decoder
+from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Node, NodeSpec, UnservedPort
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.task import MAX_STATUS_TEXT_LENGTH, Task
 from swarmpy.reasons import Reason
 from tests.support.clock import settle
 from tests.support.cluster import run_control_loops
@@ -146,6 +148,25 @@ async def test_firewall_problems_are_stored_only_at_their_feature_level(tmp_path
             await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=level))
             async with harness.worker(firewall_problems=("it drops",)):
                 assert harness.node().description.firewall_problems == stored
+
+
+async def test_program_faults_are_stored_only_at_their_feature_level(tmp_path: Path) -> None:
+    faults = (ProgramFault("runc", "is missing", ("runtime:",), "runc", "unmask it"),)
+    async with run_dispatcher(tmp_path) as harness:
+        for level, stored in ((features.PROGRAM_FAULTS - 1, ()), (features.PROGRAM_FAULTS, faults)):
+            await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=level))
+            async with harness.worker(program_faults=faults):
+                assert harness.node().description.program_faults == stored
+
+
+async def test_program_faults_are_bounded_and_printable(tmp_path: Path) -> None:
+    text = "\x1b[2J" + "x" * 2 * MAX_STATUS_TEXT_LENGTH
+    faults = (ProgramFault(text, text, (text,) * 20, text, text), *[ProgramFault("runc", "is missing")] * 100)
+    async with run_dispatcher(tmp_path) as harness, harness.worker(program_faults=faults):
+        stored = harness.node().description.program_faults
+    short = "x" * MAX_STATUS_TEXT_LENGTH + " ..."
+    assert len(stored) == MAX_PROGRAM_FAULTS
+    assert stored[0] == ProgramFault(short, short, (short,) * MAX_FAULT_USES, short, short)
 
 
 async def test_invalid_status_reports_are_ignored(tmp_path: Path) -> None:
