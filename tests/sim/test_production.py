@@ -13,11 +13,11 @@ import pytest
 
 from tests.sim.production.bugs import BUGS
 from tests.sim.production.exemptions import EXEMPT_METHODS, writing_methods
-from tests.sim.production.simulation import run_seed
+from tests.sim.production.simulation import FIRST_PROGRAM_SEED, run_seed
 from tests.sim.raft.planted import patched
 
 REGRESSION_SEEDS = (60, 66, 67, 106, 248, 278, 588, 653, 732, 766, 1149, 1451)
-FIXED_SEEDS = (*range(25), *REGRESSION_SEEDS)
+FIXED_SEEDS = (*range(25), *range(FIRST_PROGRAM_SEED, FIRST_PROGRAM_SEED + 5), *REGRESSION_SEEDS)
 if "SWARMPY_SEED" in os.environ:
     SEEDS = [int(os.environ["SWARMPY_SEED"])]
 else:

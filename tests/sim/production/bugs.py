@@ -23,6 +23,7 @@ from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.manager.volumes import recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.model.operation import OperationKind
+from swarmpy.model.task import Task
 from tests.sim.production.worker import Worker
 from tests.sim.raft.planted import Patch, always
 
@@ -202,5 +203,11 @@ BUGS = {
         needed={"deploy", "roll_back_stack"},
         symptom="rule 4: after ",
         seed=3,
+    ),
+    "a node's missing runtime fails an update": Bug(
+        (Patch(Task, "has_program_fault", always(False)),),
+        needed={"deploy"},
+        symptom="rule 19: .* is blamed",
+        seed=1504,
     ),
 }

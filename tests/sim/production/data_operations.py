@@ -206,7 +206,8 @@ class DataOperations(Actor):
         specs = [self.cluster.service(name).spec for name in self.model.users_of(self.cluster, volume)]
         is_excluded = node == MANAGER and any(spec.task.placement.constraints for spec in specs)
         has_other_copy = self.model.gave_up_data and volume in self.cluster.workers[node].volumes
-        return is_busy or is_closed or is_excluded or has_other_copy
+        needs_repair = bool(self.cluster.node(node).description.program_faults)
+        return is_busy or is_closed or is_excluded or has_other_copy or needs_repair
 
     def _would_upgrade(self, volume: str) -> bool:
         """Return whether a dump would be loaded into an unproven new image, which needs its backup's id."""

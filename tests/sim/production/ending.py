@@ -131,6 +131,7 @@ class Ending(Remedies):
         self.cluster.disks.durations_s.clear()
         for worker in self.cluster.workers.values():
             worker.is_reachable |= worker.returns_at is None
+            worker.repair_runtime()
         await self.cluster.wait(1)
         await self._repair()
         await self._start_database()

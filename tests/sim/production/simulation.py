@@ -21,6 +21,7 @@ from tests.sim.production.faults import Faults
 from tests.sim.production.maintenance import Maintenance
 from tests.sim.production.model import DATABASE, QUORUM, WEB, Model, initial_spec
 from tests.sim.production.operations import Operations
+from tests.sim.production.programs import Programs
 from tests.sim.production.project_files import check_files
 from tests.sim.production.rules import check_firewalls, check_rules
 from tests.sim.production.secret_variables import check_variables
@@ -30,6 +31,8 @@ from tests.sim.production.virtual_time import VirtualTimeLoop
 STEPS = 36
 BOOT_S = 10.0
 """Long enough for the node to count as down."""
+FIRST_PROGRAM_SEED = 1500
+"""The seeds from this one on also break the nodes' programs."""
 FILES = BackupPolicy(schedule="@hourly")
 DUMP = replace(FILES, mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
 
@@ -60,7 +63,8 @@ async def _simulate(seed: int, needed: Set[str]) -> Outcome:
     async with simulated_cluster(observer, random.Random(-seed - 1).randbytes) as cluster:
         try:
             domains = Domains(cluster, model, random.Random(f"domains {seed}")) if seed % 5 == 4 else None
-            await _run(cluster, model, observer, random.Random(seed), needed, domains)
+            programs = Programs(cluster, model, random.Random(f"runc {seed}")) if seed >= FIRST_PROGRAM_SEED else None
+            await _run(cluster, model, observer, random.Random(seed), needed, domains, programs)
         except AssertionError as error:
             failure = "\n".join((str(error), *model.log, f"in progress: {cluster.operations()}"))
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
@@ -73,6 +77,7 @@ async def _run(
     rng: random.Random,
     needed: Set[str],
     domains: Domains | None,
+    programs: Programs | None,
 ) -> None:
     releases, data = Operations(cluster, model, rng), DataOperations(cluster, model, rng)
     actors = [releases, data, *(kind(cluster, model, rng) for kind in (Maintenance, Faults, Remedies))]
@@ -99,11 +104,15 @@ async def _run(
         check_variables(cluster)
         if sharing:
             sharing.check_one_node()
+        if programs:
+            await programs.check()
 
     for operation in plan:
         model.log.append(f"-- {cluster.clock.now():.1f} {operation.__name__}")
         if domains:
             await domains.step()
+        if programs:
+            await programs.step()
         await operation()
         await cluster.wait(rng.choice([0, 0, 1, 3]))
         await check()
