@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import shlex
 
 import pytest
+import pytest_asyncio
 
 from scripts.cluster import ROOT, Cluster, until
 from scripts.cluster.release import RELEASES, export_sources
@@ -16,25 +18,27 @@ from tests.e2e.test_upgrade import stop_without_tasks
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.images import Entry, busybox_image, directory, write_layout_tar
 from tests.support.managers import wait_for_tasks
+from tests.support.registries import ScriptedRegistry
 from tests.support.swarm import Swarm
 
-pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers")]
 FILE = """
 services:
   app:
-    image: acme/app:%d
+    image: acme/%s:%d
     command: [sh, -c, "trap 'exit 0' TERM; sleep 1000 & wait"]
     restart: always
     deploy: {replicas: %d, update_config: {monitor: 100ms, order: %s}}
     %s
 volumes: {named: }
 """
+STACK_NAMES = (f"shared{number}" for number in itertools.count())
 
 
 class Project:
     """A stack whose image of each release has that number in /app/code."""
 
-    def __init__(self, swarm, registry, file, stack="s"):
+    def __init__(self, swarm, registry, file, stack):
         self.stack, self.order = stack, "stop-first"
         self.swarm, self.registry, self.file, self.cli = swarm, registry, file, swarm.nodes[0].cli
 
@@ -45,8 +49,9 @@ class Project:
             Entry("srv/uploads/.gitkeep"),
             Entry("srv/vendor/lib"),
         ]
-        self.registry.add("acme/app", str(release), busybox_image(files=files, Volumes={path: {} for path in volumes}))
-        self.file.write_text(FILE % (release, replicas, self.order, keys))
+        image = busybox_image(files=files, Volumes={path: {} for path in volumes})
+        self.registry.add(f"acme/{self.stack}", str(release), image)
+        self.file.write_text(FILE % (self.stack, release, replicas, self.order, keys))
         done = await self.cli("stack", "deploy", "-c", str(self.file), self.stack, check=False)
         assert done.status == status, done.out + done.err
         return done
@@ -64,12 +69,26 @@ class Project:
         return (await self.swarm.client.services.get(f"{self.stack}_app")).service
 
 
-@pytest.fixture
-async def project(registry, tmp_path):
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def registry():
+    async with ScriptedRegistry() as registry:
+        yield registry
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def swarm(registry):
     environ = {**os.environ, "SWARMPY_CONTAINERD": "", DEFAULT_REGISTRY_VARIABLE: registry.host}
     async with Swarm(2, environ=environ) as swarm:
-        await swarm.nodes[0].cli("swarm", "update", "--defaults", "safe")
-        yield Project(swarm, registry, tmp_path / "compose.yaml")
+        yield swarm
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def project(swarm, registry, tmp_path):
+    """A stack with a new name, so that it shares no volume and no image tag with an earlier test."""
+    project = Project(swarm, registry, tmp_path / "compose.yaml", next(STACK_NAMES))
+    await project.cli("swarm", "update", "--defaults", "safe")
+    yield project
+    await project.cli("stack", "rm", project.stack)
 
 
 async def test_each_replica_keeps_its_data(project):
@@ -78,12 +97,12 @@ async def test_each_replica_keeps_its_data(project):
     assert (await project.service()).image_volumes == ("/data",)
     await project.deploy(2, ["/data"], replicas=3)
     await project.sh("echo three >/data/rows", slot=3)
-    await project.cli("stack", "rm", "s")
+    await project.cli("stack", "rm", project.stack)
     await project.deploy(3, ["/data"], replicas=3)
     assert [await project.sh("cat /data/rows; true", slot) for slot in (1, 2, 3)] == ["one", "", "three"]
     assert await project.sh("hostname") == hostname
     refused = await project.deploy(3, ["/data"], keys="volumes: ['named:/data']", status=1)
-    assert "would start with the new, empty volume s_named" in refused.err
+    assert f"would start with the new, empty volume {project.stack}_named" in refused.err
 
 
 async def test_new_files_are_served_or_reported(project):
@@ -91,7 +110,8 @@ async def test_new_files_are_served_or_reported(project):
     assert "hides" not in (await project.deploy(2, ["/app"])).err
     assert await project.sh("cat /app/code; echo mine >/app/rows") == "2"
     assert "hides the new image's /app/code, because the replica has written" in (await project.deploy(3, [])).err
-    assert "hides the new image's /app/code" in (await project.cli("service", "ps", "--no-trunc", "s_app")).out
+    listed = await project.cli("service", "ps", "--no-trunc", f"{project.stack}_app")
+    assert "hides the new image's /app/code" in listed.out
     assert await project.sh("cat /app/code /app/rows") == "2mine"
     await project.deploy(4, ["/app"], replicas=2)
     assert await project.sh("cat /app/code /app/rows; mkdir /app/media; touch /app/media/photo") == "4mine"
@@ -121,9 +141,10 @@ async def test_build_that_changes_what_its_entrypoint_has_copied_is_reported(pro
         files = [directory("src"), Entry("src/theme", b"%d" % release)]
         write_layout_tar(tmp_path / "app.tar", {"app:1": busybox_image(files=files, Volumes={"/site": {}})})
         image = (await project.cli("image", "push", "--swarm", "-q", str(tmp_path / "app.tar"))).out.strip()
-        text = FILE % (release, 1, project.order, "")
-        project.file.write_text(text.replace(f"acme/app:{release}", image).replace("trap", "cp -n /src/* /site; trap"))
-        return (await project.cli("stack", "deploy", "-c", str(project.file), "s")).err
+        text = FILE % (project.stack, release, 1, project.order, "")
+        text = text.replace(f"acme/{project.stack}:{release}", image)
+        project.file.write_text(text.replace("trap", "cp -n /src/* /site; trap"))
+        return (await project.cli("stack", "deploy", "-c", str(project.file), project.stack)).err
 
     assert "earlier copy" not in await deploy(1)
     await project.sh("until [ -s /site/theme ]; do sleep 0.1; done; touch -t 197001010000 /site/theme")
@@ -133,13 +154,14 @@ async def test_build_that_changes_what_its_entrypoint_has_copied_is_reported(pro
 async def test_volume_that_was_mounted_at_the_wrong_path_does_not_replace_the_data(project):
     await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db']")
     refused = await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db/data']", status=1)
-    assert "give the volume `name: s_app-data-" in refused.err
+    assert f"give the volume `name: {project.stack}_app-data-" in refused.err
 
 
 async def test_named_volume_is_reported_but_never_refilled(project):
     keys = "volumes: ['named:/app']"
     assert "hides" not in (await project.deploy(1, [], keys=keys)).err
-    assert "volume s_named hides the new image's /app/code" in (await project.deploy(2, [], keys=keys)).err
+    updated = await project.deploy(2, [], keys=keys)
+    assert f"volume {project.stack}_named hides the new image's /app/code" in updated.err
     assert await project.sh("cat /app/code") == "1"
 
 
@@ -153,16 +175,16 @@ async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(proje
     await project.cli("swarm", "update", "--defaults", "docker")
     await project.deploy(1, ["/data"])
     await project.sh("echo one >/data/rows")
-    (task,) = await project.swarm.running("s_app", 1)
+    (task,) = await project.swarm.running(f"{project.stack}_app", 1)
     await project.cli("swarm", "update", "--defaults", "safe")
 
     async def is_named():
-        return "s_app-data-" in (await project.cli("volume", "ls", "--node", task.node_id)).out or None
+        return f"{project.stack}_app-data-" in (await project.cli("volume", "ls", "--node", task.node_id)).out or None
 
     await project.swarm.until(is_named, what="the volume has a name")
     await project.sh("echo two >>/data/rows")
     assert await project.sh("rm /app/code && echo 2 >>/app/settings && cat /app/*") == "default2"
-    assert [one.id for one in await project.swarm.running("s_app", 1)] == [task.id]
+    assert [one.id for one in await project.swarm.running(f"{project.stack}_app", 1)] == [task.id]
     await project.deploy(2, ["/data"])
     assert shlex.split(await project.sh("cat /data/rows")) == ["one", "two"]
 
@@ -171,10 +193,10 @@ async def test_hook_has_the_new_code_and_the_replicas_data(project):
     keys = "x-swarmpy: {before_update: {command: [sh, -c, 'cat /app/code >>/data/migrations']}}"
     for release in (1, 2):
         await project.deploy(release, ["/app", "/data"], keys=keys)
-    await project.cli("stack", "rm", "s")
+    await project.cli("stack", "rm", project.stack)
     await project.deploy(2, ["/app", "/data"], keys=keys)
     assert await project.sh("cat /data/migrations") == "122"
-    assert (await project.cli("service", "run", "s_app", "--", "cat", "/data/migrations")).out == "122"
+    assert (await project.cli("service", "run", f"{project.stack}_app", "--", "cat", "/data/migrations")).out == "122"
 
 
 async def test_failed_import_into_an_image_volume_is_reported(project):
