@@ -33,6 +33,7 @@ _READ_BYTES: Final = 65536
 _KILL_TIMEOUT_S: Final = 5.0
 _RETRY_DELAY_S: Final = 0.01
 _RECONNECT_POLL_S: Final = 0.1
+_PING_TIMEOUT_S: Final = 2.0
 _MAX_ATTEMPTS: Final = 3
 
 
@@ -142,7 +143,9 @@ class ExecProber:
                 await self._start(task_id, exec_id, process, fifos)
                 permit.close()
                 exited = await self._tasks.wait(task_id, exec_id)
-        except TimeoutError:
+        except TimeoutError as error:
+            if not await self._is_containerd_responding():
+                raise _RuntimeUnavailableError(Code.UNAVAILABLE, "containerd did not respond in time") from error
             return timeout_result(check)
         except SwarmError as error:
             if error.code is Code.UNAVAILABLE:
@@ -172,15 +175,17 @@ class ExecProber:
         await self._tasks.start(task_id, exec_id)
 
     async def _wait_for_containerd(self) -> None:
-        """Wait until containerd responds."""
-        while True:
-            try:
-                await self._ping()
-            except SwarmError as error:
-                if error.code is Code.UNAVAILABLE:
-                    await asyncio.sleep(_RECONNECT_POLL_S)
-                    continue
-            return
+        while not await self._is_containerd_responding():  # noqa: ASYNC110  # it has no event for its return
+            await asyncio.sleep(_RECONNECT_POLL_S)
+
+    async def _is_containerd_responding(self) -> bool:
+        try:
+            await asyncio.wait_for(self._ping(), _PING_TIMEOUT_S)
+        except TimeoutError:
+            return False
+        except SwarmError as error:
+            return error.code is not Code.UNAVAILABLE
+        return True
 
     async def _clean_up(self, task_id: str, exec_id: str) -> None:
         """Kill the command if it still runs and delete it from the shim. Errors are ignored."""

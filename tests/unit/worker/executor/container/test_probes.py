@@ -225,3 +225,25 @@ async def test_a_timeout_is_reported_with_the_output_so_far(tmp_path: Path) -> N
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=0.01)
     result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet).run("one", spec(tmp_path), check)
     assert (result.exit_code, result.output) == (-1, "the check took longer than 0.01 s: logs")
+
+
+class FrozenContainerd(BusyTasks):
+    """containerd responds to nothing until the third ping."""
+
+    pings = 0
+
+    async def start(self, task: str, exec_id: str) -> int:
+        return await (super().start(task, exec_id) if self.pings >= 3 else asyncio.Future())
+
+    async def greet(self) -> None:
+        self.pings += 1
+        if self.pings < 3:
+            await asyncio.Future()
+
+
+async def test_a_timeout_does_not_count_while_containerd_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarmpy.worker.executor.container.probes._PING_TIMEOUT_S", 0.01)
+    tasks = FrozenContainerd(0)
+    check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=0.01)
+    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet).run("one", spec(tmp_path), check)
+    assert result.passed
