@@ -139,8 +139,12 @@ async def test_tasks_keep_serving_without_any_program_and_one_issue_names_them_a
         assert issue.summary == f"node node1 cannot use containerd, {SHIM}, runc, haproxy, tini, rsync"
         assert issue.fix == "as root on node1, run `apt-get install --reinstall containerd runc haproxy tini rsync`"
         await server.restart_swarmpyd()
-        info = await server.manager.cli("info")
-        assert "WARNING: on this node, runc is missing" in info.out + info.err
+
+        async def is_in_info():
+            info = await server.manager.cli("info")
+            return "WARNING: on this node, runc is missing" in info.out + info.err
+
+        await server.until(is_in_info, what="`swarmpy info` warns of the missing runc")
         assert (await server.issue(Condition.PROGRAM_UNUSABLE, "rsync is missing")).summary == issue.summary
         server.host.install(*PACKAGES)
         await server.no_issues()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarmpy.clock import Clock
+from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs.monitor import ProgramMonitor
 from swarmpy.worker.programs.table import HAPROXY, Program
 
@@ -13,7 +14,10 @@ async def _never_restart() -> None:
     raise AssertionError("this node has no containerd to restart")
 
 
-def program_monitor(state_dir: Path, clock: Clock, *programs: Program) -> ProgramMonitor:
+def program_monitor(
+    state_dir: Path, clock: Clock, *programs: Program, containerd: ContainerdInstance | None = None
+) -> ProgramMonitor:
     """Return a monitor of these programs, which it looks for in the state directory's `bin`. HAProxy is absent."""
     absent = Program(HAPROXY.name, HAPROXY.package, HAPROXY.uses, candidates=(str(state_dir / "bin" / "haproxy"),))
-    return ProgramMonitor([absent, *programs], state_dir, None, _never_restart, clock, {"PATH": str(state_dir / "bin")})
+    environ = {"PATH": str(state_dir / "bin")}
+    return ProgramMonitor([absent, *programs], state_dir, containerd, _never_restart, clock, environ)

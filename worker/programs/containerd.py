@@ -31,7 +31,7 @@ class ContainerdObservation:
 
     Attributes:
         files: identifies the installed containerd, shim and runtime.
-        are_files_usable: all of those run.
+        are_files_usable: all of those are known to run, and `is_downgrade` is known too.
         is_installing: the package manager is at work.
         is_downgrade: the installed containerd is of an earlier release than the running one.
     """
@@ -64,7 +64,7 @@ class ContainerdUpgradePolicy:
         """Record an observation, and return whether to restart containerd now.
 
         Args:
-            has_failed_start: a container has just failed to start, for another reason than its command.
+            has_failed_start: a container has just failed to start, before its shim ran the OCI runtime.
         """
         previous, self._previous = self._previous, observation
         is_outdated = observation.state is ProcessState.OUTDATED

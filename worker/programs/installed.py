@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 from collections.abc import Mapping
 from pathlib import Path
@@ -27,6 +28,7 @@ class InstalledProgram:
     """The state of one program's file.
 
     Attributes:
+        environ: has the PATH to search.
         path: empty if the program is missing.
         fault: what is wrong with it; None if it works.
         is_broken: it exists but does not run. Its repair may leave no trace in the fingerprint.
@@ -34,7 +36,8 @@ class InstalledProgram:
     """
 
     def __init__(self, program: Program, environ: Mapping[str, str]) -> None:
-        self.program, self._environ = program, environ
+        self.program, self.environ = program, environ
+        self._lock = asyncio.Lock()
         self.path = ""
         self.fault: ProgramFault | None = None
         self.is_broken = False
@@ -44,8 +47,19 @@ class InstalledProgram:
     def has_changed(self) -> bool:
         return _fingerprint(self._locate()) != self.fingerprint
 
+    @property
+    def is_testing(self) -> bool:
+        return self._lock.locked()
+
     async def test(self) -> None:
-        """Find the program and run it. If the machine is short of resources for that, the last result stays."""
+        """Find the program and run it, or wait for a test that is in progress."""
+        was_testing = self.is_testing
+        async with self._lock:
+            if not was_testing or self.has_changed:
+                await self._test()
+
+    async def _test(self) -> None:
+        """Update the attributes. If the machine is short of resources for a test, the last result stays."""
         program, path = self.program, self._locate()
         fingerprint = _fingerprint(path)
         outcome = await self._run(path) if path else ("is missing", "")
@@ -63,14 +77,16 @@ class InstalledProgram:
         self.is_broken = bool(path and problem)
 
     def _locate(self) -> str:
-        return locate(self.program, self._environ)
+        return locate(self.program, self.environ)
 
     async def _run(self, path: str) -> tuple[str, str] | None:
         """Return why the program does not run, or an empty string, and its output; None if the test is inconclusive."""
+        command = (path, *self.program.test_arguments)
         try:
-            result = await run_process(path, *self.program.test_arguments, timeout_s=TEST_TIMEOUT_S)
+            # The session ends a wrapper script's children too, which would keep its output open.
+            result = await run_process(*command, timeout_s=TEST_TIMEOUT_S, start_new_session=True)
         except TimeoutError:
-            return f"does not finish `{' '.join((path, *self.program.test_arguments))}`", ""
+            return f"does not finish `{' '.join(command)}`", ""
         except OSError as error:
             return None if is_shortage(error) else (f"does not run ({path}: {error.strerror})", "")
         if result.returncode == -signal.SIGKILL:  # as by the OOM killer

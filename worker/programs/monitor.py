@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import make_directory, write_atomic
@@ -22,12 +21,14 @@ from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import packages, table
 from swarmpy.worker.programs.containerd import ContainerdObservation, ContainerdUpgradePolicy
 from swarmpy.worker.programs.installed import InstalledProgram
-from swarmpy.worker.programs.running import ProcessState, inspect_process, is_downgrade
+from swarmpy.worker.programs.running import ProcessState, inspect_process, is_downgrade, listener_search_path
 from swarmpy.worker.programs.table import Program
 
 CHECK_INTERVAL_S: Final = 5.0
 UPGRADE_CHECK_INTERVAL_S: Final = 1.0
 """The interval while containerd waits for its restart, or has just had it."""
+TEST_WAIT_S: Final = 3.0
+"""How long a periodic check waits for tests. The node connects to the managers only after its first check."""
 MARK_RETRY_S: Final = 60.0
 KNOWN_PROGRAMS_FILE: Final = "worker/known-programs"
 """Lists the programs that the node has had. The absence of an optional program is a fault only if it is listed."""
@@ -93,10 +94,20 @@ class ProgramMonitor:
         return explain_faults(faults) if is_unusable else ""
 
     async def run(self) -> None:
-        """Check the programs until cancelled."""
-        while True:
-            await self._check([installed for installed in self._installed.values() if installed.is_broken])
-            await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S if self._containerd.is_waiting else CHECK_INTERVAL_S)
+        """Check the programs until cancelled. A later check reports the result of a test that is slow or hangs."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                self._follow_external_path()
+                tests = [
+                    group.create_task(installed.test())
+                    for installed in self._installed.values()
+                    if not installed.is_testing and (installed.is_broken or installed.has_changed)
+                ]
+                if tests:
+                    await wait_with_timeout(self._clock, TEST_WAIT_S, asyncio.wait(tests))
+                await self._update_faults()
+                self.is_checked.set()
+                await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S if self._containerd.is_waiting else CHECK_INTERVAL_S)
 
     async def keep_packages(self) -> None:
         """Protect the programs' packages from `apt-get autoremove`, at first and whenever a program changes."""
@@ -115,7 +126,7 @@ class ProgramMonitor:
     async def find_error(self, uses: Collection[str]) -> SwarmError | None:
         """Return the error for work that needs programs for these uses, if one is unusable. It is usually immediate."""
         if any(installed.has_changed for installed in self._installed_for(uses)):
-            await self._check(())
+            await self._check(uses, ())
         return self._error_for(uses)
 
     async def diagnose(self, uses: Collection[str], *, has_failed_start: bool = False) -> SwarmError | None:
@@ -125,7 +136,7 @@ class ProgramMonitor:
             if now_s >= self._retested_s.get(installed.program.name, now_s):
                 self._retested_s[installed.program.name] = now_s + CHECK_INTERVAL_S  # a crash loop fails more often
                 suspects.append(installed)
-        await self._check(suspects, has_failed_start=has_failed_start)
+        await self._check(uses, suspects, has_failed_start=has_failed_start)
         return self._error_for(uses)
 
     def _installed_for(self, uses: Collection[str]) -> list[InstalledProgram]:
@@ -138,13 +149,24 @@ class ProgramMonitor:
         faults = self._faults_for(uses)
         return precondition(explain_faults(faults), Reason.PROGRAM_FAULT) if faults else None
 
-    async def _check(self, suspects: Collection[InstalledProgram], *, has_failed_start: bool = False) -> None:
-        """Test the programs that have changed and the suspects, look at the running ones, and update the faults."""
+    def _follow_external_path(self) -> None:
+        external = [installed for installed in self._installed.values() if installed.program.is_external]
+        if external and self._containerd_socket and (path := listener_search_path(self._containerd_socket)):
+            for installed in external:
+                installed.environ = {"PATH": path}
+
+    async def _check(
+        self, uses: Collection[str], suspects: Collection[InstalledProgram], *, has_failed_start: bool = False
+    ) -> None:
+        """Test the suspects, and the changed programs for these uses. Any other program may hang without harm."""
+        self._follow_external_path()
+        due = [installed for installed in self._installed_for(uses) if installed in suspects or installed.has_changed]
+        await asyncio.gather(*(installed.test() for installed in due))
+        await self._update_faults(has_failed_start=has_failed_start)
+
+    async def _update_faults(self, *, has_failed_start: bool = False) -> None:
+        """Look at the running programs, and publish their faults together with the latest results of the tests."""
         async with self._lock:
-            due = [
-                installed for installed in self._installed.values() if installed in suspects or installed.has_changed
-            ]
-            await asyncio.gather(*(installed.test() for installed in due))
             await self._check_containerd(has_failed_start=has_failed_start)
             installed_haproxy = self._installed[table.HAPROXY.name]
             haproxy_state = await asyncio.to_thread(inspect_process, self._haproxy_socket, installed_haproxy.path)
@@ -152,7 +174,7 @@ class ProgramMonitor:
             present = {name for name, installed in self._installed.items() if installed.path}
             await self._remember(present | ({table.HAPROXY.name} if is_haproxy_running else set()))
             faults = tuple(self._find_faults())
-            if installed_haproxy.fault is None and haproxy_state is ProcessState.OUTDATED:
+            if installed_haproxy.path and installed_haproxy.fault is None and haproxy_state is ProcessState.OUTDATED:
                 faults += (_OUTDATED_HAPROXY,)
             self._publish(faults, can_serve_routes=installed_haproxy.fault is None or is_haproxy_running)
 
@@ -162,16 +184,20 @@ class ProgramMonitor:
         own, needed = self._installed.get(table.CONTAINERD.name), self._installed_for(CONTAINERD_USES)
         state = await asyncio.to_thread(inspect_process, self._containerd_socket, "" if own is None else own.path)
         files = tuple(installed.fingerprint for installed in needed)
-        observation = ContainerdObservation(state, files, all(installed.fault is None for installed in needed))
-        if own is not None and state is ProcessState.OUTDATED and observation.are_files_usable:
-            try:
-                if files not in self._is_downgrade:
+        observation = ContainerdObservation(state, files)
+        if own is not None and state is ProcessState.OUTDATED:
+            are_tested = not any(installed.fault or installed.has_changed for installed in needed)
+            if are_tested and files not in self._is_downgrade:
+                try:
                     self._is_downgrade = {files: await is_downgrade(self._containerd_socket, own.path)}
-            except OSError as error:  # the next check compares them again
-                _log.warning("containerd_version_unknown", error=str(error))
-                return
-            observation = dataclasses.replace(
-                observation, is_installing=packages.is_busy(), is_downgrade=self._is_downgrade[files]
+                except OSError as error:  # the next check compares them again
+                    _log.warning("containerd_version_unknown", error=str(error))
+            observation = ContainerdObservation(
+                state,
+                files,
+                are_files_usable=are_tested and files in self._is_downgrade,
+                is_installing=packages.is_busy(),
+                is_downgrade=self._is_downgrade.get(files, False),
             )
         if not self._containerd.observe(observation, self._clock.monotonic(), has_failed_start=has_failed_start):
             return
@@ -207,7 +233,6 @@ class ProgramMonitor:
             _log.warning("known_programs_write_failed", error=error.message)
 
     def _publish(self, faults: tuple[ProgramFault, ...], *, can_serve_routes: bool) -> None:
-        self.is_checked.set()
         if (faults, can_serve_routes) == (self.faults, self.can_serve_routes):
             return
         for fault in faults:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import enum
 import filecmp
+import os
 import re
+import signal
 import socket
 import struct
 from pathlib import Path
 from typing import Final
 
 from swarmpy.aio.processes import run_process
+from swarmpy.linux import proc
 from swarmpy.model.version_order import version_key
 from swarmpy.worker.programs.installed import TEST_TIMEOUT_S
 
@@ -49,8 +52,17 @@ async def is_downgrade(socket_path: Path, installed: str) -> bool:
     """
     programs = (installed, f"/proc/{_listener_pid(socket_path)}/exe")
     results = [await run_process(program, "--version", timeout_s=TEST_TIMEOUT_S) for program in programs]
+    if any(result.returncode == -signal.SIGKILL for result in results):  # as by the OOM killer
+        raise OSError(f"`{installed} --version` was killed")
     new, old = (_MINOR_RELEASE.search(result.stdout) for result in results)
     return bool(new and old and version_key(new[1].decode()) < version_key(old[1].decode()))
+
+
+def listener_search_path(socket_path: Path) -> str:
+    """Return the PATH of the process that listens on a socket; empty if that is not known."""
+    pid = _listener_pid(socket_path)
+    variables = os.fsdecode(proc.read(pid, "environ")).split("\0") if pid else ()
+    return next((variable.removeprefix("PATH=") for variable in variables if variable.startswith("PATH=")), "")
 
 
 def _listener_pid(socket_path: Path) -> int | None:

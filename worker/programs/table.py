@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon.containerd import SHIM
 from swarmpy.model.host_programs import MIN_VERSIONS, ProgramUse, haproxy_build_defect, is_supported
-from swarmpy.model.node import RUNTIME_PREFIX
+from swarmpy.model.node import RUNC, RUNTIME_PREFIX
 from swarmpy.restic.location import restic_candidates
 
 _HAPROXY_VERSION: Final = re.compile(r"^HA-?Proxy version (\d+\.\d+)", re.MULTILINE)
@@ -30,6 +30,7 @@ class Program:
         candidates: the names or paths to look for, if not `name`. The first that exists is used.
         find_defect: returns what is wrong with the program that printed this for `test_arguments`; empty if nothing is.
         requirement: what to install if `find_defect` finds something.
+        is_external: another program's containerd looks it up, on its own PATH.
     """
 
     name: str
@@ -40,6 +41,7 @@ class Program:
     test_arguments: tuple[str, ...] = ("--version",)
     find_defect: Callable[[str], str] | None = None
     requirement: str = ""
+    is_external: bool = False
 
 
 def find_haproxy_defect(build_information: str) -> str:
@@ -79,10 +81,14 @@ def node_programs(runtimes: Mapping[str, str] | None, *, has_own_containerd: boo
     if runtimes is None:
         return programs
     programs += (INIT, Program("rsync", "rsync", (ProgramUse.TRANSFERS,)))
-    if not has_own_containerd:
-        return programs
     shim = Program(SHIM, "containerd", (ProgramUse.CONTAINERS,), is_required=True, test_arguments=("-v",))
-    return [CONTAINERD, shim, *_runtime_programs(runtimes), *programs]
+    programs = [shim, *_runtime_programs(runtimes), *programs]
+    if has_own_containerd:
+        return [CONTAINERD, *programs]
+    return [
+        replace(program, is_required=False, is_external=True) if program.name in (SHIM, RUNC) else program
+        for program in programs
+    ]
 
 
 def _runtime_programs(runtimes: Mapping[str, str]) -> list[Program]:

@@ -36,7 +36,11 @@ from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ContainerOutputRetainer, ImageProvider
-from swarmpy.worker.executor.container.start_errors import is_aborted_start_error, translate_start_error
+from swarmpy.worker.executor.container.start_errors import (
+    is_aborted_start_error,
+    is_runtime_error,
+    translate_start_error,
+)
 from swarmpy.worker.executor.container.teardown import ContainerTeardown, ignore_not_found
 from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
 from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
@@ -269,7 +273,8 @@ class ContainerExecutor:
         """Return the error to raise. The container is blamed only if the node's programs are in order."""
         if translate_start_error(error).reason not in COMMAND_REASONS:
             uses = program_uses(assignment.version.task)
-            if (fault := await self._programs.diagnose(uses, has_failed_start=not error.retryable)) is not None:
+            may_be_mismatch = not error.retryable and not is_runtime_error(error)
+            if (fault := await self._programs.diagnose(uses, has_failed_start=may_be_mismatch)) is not None:
                 self._aborted_starts.mark_suspect(assignment.id)
                 # After a timeout, the container may be running, so the task must not be given to another node.
                 return SwarmError(fault.code, fault.message, retryable=error.retryable, reason=fault.reason)

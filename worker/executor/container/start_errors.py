@@ -51,8 +51,10 @@ _MESSAGES_BY_PATTERN: Final = (
 )
 # containerd cannot find the shim, or the shim its runtime. The latter resembles runc's error for a missing command.
 _NO_RUNTIME_PATTERN: Final = re.compile(
-    rf'binary not installed \\?"{SHIM}|unable to retrieve OCI runtime error .*{_RUNC_EXEC_PREFIX}executable file not'
+    rf'binary not installed \\?"{SHIM}|(?:unable to retrieve OCI runtime error .*|OCI runtime exec failed: )'
+    rf"(?:{_RUNC_EXEC_PREFIX}executable file not|fork/exec (?P<path>\S+): no such file)"
 )
+_RUNTIME_ERROR_PATTERN: Final = re.compile(r"OCI runtime \w+ failed")
 _INVALID_NETNS: Final = "invalid netns path"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
 # Errors about the bundle directory or its direct entries; errors below its rootfs are the container's own. An earlier
@@ -70,6 +72,11 @@ def is_aborted_start_error(error: SwarmError) -> bool:
     return bool(_ABORTED_START_PATTERN.search(error.message)) and not _NO_RUNTIME_PATTERN.search(error.message)
 
 
+def is_runtime_error(error: SwarmError) -> bool:
+    """Return whether the error is the OCI runtime's, which shows that containerd can use its shim."""
+    return _RUNTIME_ERROR_PATTERN.search(error.message) is not None
+
+
 def translate_start_error(error: SwarmError) -> SwarmError:
     """Rewrite a start error so that it names the cause. Retryable errors are returned unchanged."""
     if error.retryable:
@@ -78,7 +85,7 @@ def translate_start_error(error: SwarmError) -> SwarmError:
         message = "the container is still blocked by an earlier, aborted start"
         return SwarmError(Code.UNAVAILABLE, message)
     if match := _NO_RUNTIME_PATTERN.search(error.message):
-        message = f"on this node, containerd cannot find {match['name'] or SHIM}: as root, install it"
+        message = f"on this node, containerd cannot find {match['name'] or match['path'] or SHIM}: as root, install it"
         return precondition(message, Reason.PROGRAM_FAULT)
     if _INVALID_NETNS in error.message:
         return SwarmError(Code.UNAVAILABLE, "the container whose network it shares is not running")

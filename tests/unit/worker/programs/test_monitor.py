@@ -1,5 +1,7 @@
 """The faults that a node reports for its installed programs."""
 
+import asyncio
+import contextlib
 import subprocess
 import sys
 
@@ -7,9 +9,11 @@ import pytest
 
 from swarmpy.model.host_programs import ProgramFault
 from swarmpy.reasons import Reason
-from swarmpy.worker.programs import packages
+from swarmpy.worker.containerd.instance import ContainerdInstance
+from swarmpy.worker.programs import installed, packages
 from swarmpy.worker.programs.monitor import CHECK_INTERVAL_S
-from swarmpy.worker.programs.table import Program
+from swarmpy.worker.programs.running import is_downgrade
+from swarmpy.worker.programs.table import Program, node_programs
 from tests.support.clock import FakeClock
 from tests.support.program_monitor import program_monitor
 from tests.support.sshd import write_script
@@ -59,6 +63,56 @@ async def test_an_unchanged_program_is_run_again_only_after_a_failure(tmp_path):
 async def test_a_test_that_is_killed_does_not_make_a_program_broken(tmp_path):
     write_script(tmp_path / "bin/starter", "kill -KILL $$")
     assert await program_monitor(tmp_path, FakeClock(), REQUIRED).find_error(REQUIRED.uses) is None
+
+
+async def test_a_script_that_hangs_is_ended_together_with_its_children(tmp_path, monkeypatch):
+    monkeypatch.setattr(installed, "TEST_TIMEOUT_S", 0.2)
+    write_script(tmp_path / "bin/starter", "sleep 100; true")
+    async with asyncio.timeout(30):
+        error = await program_monitor(tmp_path, FakeClock(), REQUIRED).find_error(REQUIRED.uses)
+    assert "starter does not finish" in error.message
+
+
+async def test_a_program_that_hangs_delays_neither_the_first_report_nor_other_programs(tmp_path):
+    write_script(tmp_path / "bin/mover", "exec sleep 100")
+    clock = FakeClock()
+    monitor = program_monitor(tmp_path, clock, OPTIONAL, REQUIRED)
+    async with asyncio.timeout(installed.TEST_TIMEOUT_S - 1), asyncio.TaskGroup() as group:
+        watch = group.create_task(monitor.run())
+        await clock.run_until_complete(monitor.is_checked.wait())
+        assert "starter is missing" in (await monitor.find_error(REQUIRED.uses)).message
+        write_script(tmp_path / "bin/starter", "true")
+        assert await monitor.diagnose(REQUIRED.uses) is None
+        watch.cancel()
+
+
+@contextlib.contextmanager
+def listener(socket, search_path=""):
+    """Run a stand-in for containerd with this PATH."""
+    code = f"import socket; s = socket.socket(1); s.bind('{socket}'); s.listen(); print(flush=True); input()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", code], env={"PATH": str(search_path)}, **pipes) as process:
+        process.stdout.readline()
+        yield
+        process.communicate(b"\n")
+
+
+async def test_the_runtime_of_another_containerd_is_the_one_on_its_own_path(tmp_path):
+    write_script(tmp_path / "bin/runc", "exit 1")
+    write_script(tmp_path / "other/runc", "true")
+    programs = [program for program in node_programs({"": "runc"}, has_own_containerd=False) if program.name == "runc"]
+    other = ContainerdInstance(tmp_path / "sock", False, "", "", None)
+    with listener(other.socket, tmp_path / "other"):
+        monitor = program_monitor(tmp_path, FakeClock(), *programs, containerd=other)
+        assert await monitor.diagnose(("runtime:",)) is None
+        write_script(tmp_path / "other/runc", "echo no library >&2; exit 127")
+        assert "runc does not run (no library)" in (await monitor.find_error(("runtime:",))).message
+
+
+async def test_an_interrupted_comparison_of_versions_is_not_taken_for_an_upgrade(tmp_path):
+    write_script(tmp_path / "containerd", "kill -KILL $$")
+    with listener(tmp_path / "sock"), pytest.raises(OSError, match="was killed"):
+        await is_downgrade(tmp_path / "sock", str(tmp_path / "containerd"))
 
 
 @pytest.mark.parametrize(

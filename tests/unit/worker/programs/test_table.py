@@ -32,6 +32,7 @@ def test_each_runtime_binary_is_checked_once_for_all_its_names():
     assert runtimes == {"crun": ("runtime:", "runtime:crun", "runtime:fast"), "runc": ("runtime:runc",)}
 
 
-def test_the_files_of_another_containerd_are_not_checked():
-    names = {program.name for program in node_programs({"": "runc"}, has_own_containerd=False)}
-    assert names == {"haproxy", "wg", "restic", "tini", "rsync"}
+def test_another_containerd_may_find_its_programs_elsewhere():
+    programs = node_programs({"": "runc", "fast": "crun"}, has_own_containerd=False)
+    assert {program.name for program in programs if program.is_required} == {"tini", "crun"}
+    assert {program.name for program in programs if program.is_external} == {"containerd-shim-runc-v2", "runc"}

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
-from swarmpy.worker.executor.container.start_errors import translate_start_error
+from swarmpy.worker.executor.container.start_errors import is_runtime_error, translate_start_error
 
 LAYERS = (
     "cannot create the task of container one: failed to create shim task: OCI runtime create failed:"
@@ -80,6 +80,8 @@ def test_missing_container_file_is_not_retryable() -> None:
             'directory): exec: "runc": executable file not found in $PATH: unknown',
             "runc",
         ),
+        ('OCI runtime exec failed: exec: "runc": executable file not found in $PATH: unknown', "runc"),
+        ("OCI runtime exec failed: fork/exec /usr/bin/crun: no such file or directory: unknown", "/usr/bin/crun"),
         (
             'failed to start shim: failed to resolve runtime path: runtime "io.containerd.runc.v2" binary not '
             'installed "containerd-shim-runc-v2": file does not exist: unknown',
@@ -91,3 +93,15 @@ def test_a_missing_runtime_is_the_nodes_fault(text, program):
     failure = translate_start_error(SwarmError(Code.INTERNAL, text))
     assert failure.reason is Reason.PROGRAM_FAULT
     assert f"on this node, containerd cannot find {program}:" in failure.message
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (f"{LAYERS}open /proc/sys/net/ipv4/nonsense: no such file or directory: unknown", True),
+        ("failed to start shim: start failed: unsupported shim version (3): not implemented", False),
+        ("failed to start shim: failed to create TTRPC connection: unsupported protocol", False),
+    ],
+)
+def test_an_error_from_the_runtime_shows_that_containerd_and_its_shim_fit_together(text, expected):
+    assert is_runtime_error(SwarmError(Code.INTERNAL, text)) is expected
