@@ -37,6 +37,7 @@ from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ContainerOutputRetainer, ImageProvider
 from swarmpy.worker.executor.container.start_errors import (
+    BLOCKED_BY_ABORTED_START,
     is_aborted_start_error,
     is_runtime_error,
     translate_start_error,
@@ -305,7 +306,11 @@ class ContainerExecutor:
         try:
             return await self._start_existing_task(task_id)
         except SwarmError as error:
-            raise await self._aborted_starts.translate_error(task_id, error) from error
+            if error.code is not Code.NOT_FOUND:
+                raise await self._aborted_starts.translate_error(task_id, error) from error
+            # The shim has no container. containerd 1.6 keeps such a shim after a restart.
+            await self._aborted_starts.handle_conflict(task_id)
+            raise SwarmError(Code.UNAVAILABLE, BLOCKED_BY_ABORTED_START) from error
 
     async def _start_existing_task(self, task_id: str) -> StartedProcess:
         process = await self._client.tasks.get(task_id)

@@ -9,6 +9,8 @@ from swarmpy.daemon.containerd import SHIM
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.reasons import Reason
 
+BLOCKED_BY_ABORTED_START: Final = "the container is still blocked by an earlier, aborted start"
+
 _RUNC_EXEC_PREFIX: Final = r'exec: \\?"(?P<name>[^"\\]+)\\?": '
 _NOT_IN_PATH: Final = (
     Reason.COMMAND_NOT_FOUND,
@@ -82,8 +84,7 @@ def translate_start_error(error: SwarmError) -> SwarmError:
     if error.retryable:
         return error
     if is_aborted_start_error(error):
-        message = "the container is still blocked by an earlier, aborted start"
-        return SwarmError(Code.UNAVAILABLE, message)
+        return SwarmError(Code.UNAVAILABLE, BLOCKED_BY_ABORTED_START)
     if match := _NO_RUNTIME_PATTERN.search(error.message):
         message = f"on this node, containerd cannot find {match['name'] or match['path'] or SHIM}: as root, install it"
         return precondition(message, Reason.PROGRAM_FAULT)

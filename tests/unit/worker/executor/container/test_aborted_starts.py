@@ -84,3 +84,22 @@ async def test_abandoned_start_leaves_no_shim(harness: ExecutorHarness) -> None:
             assert error.retryable
         await harness.clock.advance(1.0)
     assert not bundle.exists()
+
+
+async def test_a_shim_without_a_container_is_cleared_instead_of_failing_the_task(harness: ExecutorHarness) -> None:
+    """containerd 1.6 keeps such a shim if it is restarted while it creates the task."""
+    bundle = harness.state / "containerd" / "io.containerd.runtime.v2.task" / "node1" / "web"
+    bundle.mkdir(parents=True)
+    assignment = task("web")
+    ports = await harness.executor.prepare(assignment, ())
+    for _ in range(2):
+        harness.containerd.errors = {
+            "create": [SwarmError(Code.ALREADY_EXISTS, "task web: already exists")],
+            "get": [SwarmError(Code.NOT_FOUND, "container not created: not found")],
+        }
+        with pytest.raises(SwarmError) as refused:
+            await harness.executor.start(assignment, ports)
+        assert refused.value.retryable
+        await harness.clock.advance(16.0)
+    assert not bundle.exists()
+    assert (await harness.executor.start(assignment, ports)).pid
