@@ -275,6 +275,9 @@ class ContainerApi:
             raise SwarmError(Code.DEADLINE_EXCEEDED, error_message, retryable=False) from error
         current = self.manager.records.get(record.id)
         if current is not None and current.started_run < run:
+            if fault := self._program_fault(record.id):  # the runner would try again until the node is repaired
+                self.manager.request_stop(record.id)
+                raise precondition(fault, Reason.PROGRAM_FAULT)
             message = current.error or f"container {record.name} was stopped before it was started"
             raise precondition(message, Reason.parse(current.error_reason))
         return self._standalone_view(current or record)
@@ -282,7 +285,14 @@ class ContainerApi:
     def _is_start_settled(self, container_id: str, run: int) -> bool:
         """Return whether a container start has an outcome: the process started, or the attempt ended or never began."""
         record = self.manager.records.get(container_id)
-        return record is None or record.started_run >= run or record.ended_run >= run or record.run < run
+        if record is None or record.started_run >= run or record.ended_run >= run or record.run < run:
+            return True
+        return bool(self._program_fault(container_id))
+
+    def _program_fault(self, container_id: str) -> str:
+        """Return why a start waits for the repair of one of the node's programs; empty if it does not."""
+        status = self.manager.status(container_id)
+        return status.not_ready_reason if status is not None and status.reason == Reason.PROGRAM_FAULT else ""
 
     async def stop(self, ref: str, *, timeout_s: float | None = None, stop_signal: str = "") -> Container:
         """Send the stop signal, then SIGKILL after the timeout, and wait until the container has exited.
