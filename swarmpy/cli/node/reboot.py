@@ -33,7 +33,7 @@ Examples:
 @click.argument("refs", metavar="[NODE...]", nargs=-1)
 @click.option("--cancel", is_flag=True, help="Cancel the reboots that have not happened yet.")
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of following the progress.")
-@click.option("--force", is_flag=True, help="Stop members of a service even while others are missing.")
+@click.option("--force", is_flag=True, help="Proceed even if a service's members or a node's packages are missing.")
 @json_option
 @click.option("--required", is_flag=True, help="Reboot the nodes whose system asks for it.")
 @yes_option

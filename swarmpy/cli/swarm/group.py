@@ -274,7 +274,7 @@ for _command in (adopt, ca, reconnect, restore, snapshot, status, unlock, unlock
 @swarm.command()
 @add_flags(UPDATE_FLAGS)
 @click.option("-d", "--detach", is_flag=True, help="With --mesh: exit immediately instead of following the progress.")
-@click.option("--force", is_flag=True, help="With --mesh: stop members of a service even while others are missing.")
+@click.option("--force", is_flag=True, help="With --mesh: proceed even if members or packages are missing.")
 @yes_option
 @unsupported_flags("external-ca=")
 @click.pass_obj
