@@ -18,14 +18,10 @@ from swarmpy.daemon.programs import which
 from swarmpy.errors import precondition
 from swarmpy.linux import syscalls
 from swarmpy.model.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, target_kind
-from swarmpy.model.host_programs import MIN_VERSIONS, is_supported
 from swarmpy.restic.errors import ErrorOutput
-from swarmpy.restic.location import restic_candidates
+from swarmpy.restic.location import RESTIC_REQUIREMENT, find_restic_defect, restic_candidates
 
 CHUNK_BYTES: Final = 512 * 1024
-_INSTALL_HINT: Final = (
-    f"install restic {MIN_VERSIONS['restic']} or later there, from Debian 13's package or as /usr/local/bin/restic"
-)
 _REAP_TIMEOUT_S: Final = 2.0
 """A killed restic may stay blocked on a hung disk, while the caller has paused tasks to resume."""
 _MAX_LINE_BYTES: Final = 8192
@@ -60,12 +56,11 @@ async def find_restic(environ: Mapping[str, str]) -> str:
     """Return the path of the release's own restic, or else of the one on PATH. Raises if it is missing or too old."""
     program = next(filter(None, (which(name, environ) for name in restic_candidates())), None)
     if program is None:
-        raise precondition(f"restic is not installed on the node: {_INSTALL_HINT}")
+        raise precondition(f"restic is not installed on the node: install {RESTIC_REQUIREMENT}")
     async with ResticCommand(program, (program,), {}).start("version") as output:
         text = (await output.read()).decode(errors="replace")
-    version = re.match(r"restic (\d+\.\d+)", text)
-    if version is None or not is_supported("restic", version[1]):
-        raise precondition(f"the node has {version[0] if version else 'an unknown restic'}: {_INSTALL_HINT}")
+    if defect := find_restic_defect(text):
+        raise precondition(f"the node's restic {defect}: install {RESTIC_REQUIREMENT}")
     return program
 
 

@@ -19,7 +19,6 @@ import pytest_asyncio
 from swarmpy.daemon.containerd import SHIM
 from swarmpy.model.issues import Condition
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.reasons import Reason
 from tests.support.link_hosts import connect
 from tests.support.overlay_swarm import IMAGE, SERVE, SLEEP, OverlaySwarm
 from tests.support.program_host import program_host
@@ -218,13 +217,15 @@ async def test_a_new_shim_waits_for_the_package_manager_without_blaming_a_task(s
     with host.package_manager():
         host.replace(SHIM, f'#!/bin/sh\n{only_with_new}\nexec {host.bin}/real-shim "$@"\n'.encode())
         host.upgrade("containerd")
+        refused = await server.manager.cli("run", "--rm", IMAGE, "true", check=False)
+        assert "containerd was replaced" in refused.err
         await server.crash("db")
         issue = await server.issue(Condition.PROGRAM_UNUSABLE, "containerd was replaced")
         assert "let the package manager finish" in issue.fix
         assert server.manager.pid("containerd") == old_pid
     await server.running("db", 1)
     assert server.manager.pid("containerd") != old_pid
-    assert Reason.PROGRAM_FAULT in {task.status_reason for task in await server.tasks("db") if task.gave_way}
+    assert not [task for task in await server.tasks("db") if task.state is TaskState.FAILED and task.exit_code is None]
     await server.no_issues()
     host.install(SHIM)
 
@@ -233,6 +234,11 @@ async def test_a_new_shim_waits_for_the_package_manager_without_blaming_a_task(s
 async def test_containerd_is_upgraded_without_disturbing_tasks_or_connections(server, directory):
     host, cli, old_pid = server.host, server.manager.cli, server.manager.pid("containerd")
     (web,) = await server.running("web", 1)
+    descriptions = server.manager.log().count("session_restart_requested")
+
+    async def is_described_again():
+        return server.manager.log().count("session_restart_requested") > descriptions
+
     flag = Path(f"/proc/{web.status.pid}/root/upgraded")
     session = asyncio.create_task(
         cli(
@@ -252,6 +258,7 @@ async def test_containerd_is_upgraded_without_disturbing_tasks_or_connections(se
                 host.install("containerd", SHIM, "runc", source=Path(directory))
         upgraded_s = time.monotonic()
         await server.has_new_process("containerd", old_pid)
+        await server.until(is_described_again, what="the node has reported its new containerd")
         await asyncio.to_thread(flag.unlink)
         assert (await session).out == "done\n"
     await server.crash("db")
@@ -259,5 +266,6 @@ async def test_containerd_is_upgraded_without_disturbing_tasks_or_connections(se
     await cli("service", "update", "-d", "--force", "web")
     await server.wait_for_update("web")
     assert (await cli("service", "exec", "web", "echo", "hello")).out == "hello\n"
-    version = (await server.client.node.info()).description.container_runtime
+    version = (await server.client.nodes.get("node1")).description.container_runtime
+    assert version == (await server.client.node.info()).description.container_runtime
     print(f"{version}: a crash, a deploy and a command had worked after {time.monotonic() - upgraded_s:.1f} s")

@@ -15,7 +15,7 @@ from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import make_directory, write_atomic
-from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault, describe_faults, describe_repair
+from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault, ProgramUse, describe_faults, describe_repair
 from swarmpy.reasons import Reason
 from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import packages, table
@@ -75,6 +75,7 @@ class ProgramMonitor:
         self._retested_s: dict[str, float] = {}
         self._marking_fault: ProgramFault | None = None
         self._is_downgrade: dict[object, bool] = {}  # for the latest installed files
+        self._was_outdated = False
         self._lock = asyncio.Lock()
         self._changed = asyncio.Event()
         self.is_checked = asyncio.Event()
@@ -92,6 +93,13 @@ class ProgramMonitor:
         faults = self._faults_for(table.HAPROXY.uses)
         is_unusable = faults and not self.can_serve_routes and self._installed[table.HAPROXY.name].path
         return explain_faults(faults) if is_unusable else ""
+
+    def warnings(self) -> list[str]:
+        """Return a message for each fault that matters on any node. Only the managers know which others do."""
+        optional = {ProgramUse.INIT, ProgramUse.MESH, ProgramUse.TRANSFERS, ProgramUse.BACKUPS}
+        if not self.can_serve_routes and not self.haproxy_problem:
+            optional.add(ProgramUse.ROUTES)
+        return [explain_faults([fault]) for fault in self.faults if optional.isdisjoint(fault.uses)]
 
     async def run(self) -> None:
         """Check the programs until cancelled. A later check reports the result of a test that is slow or hangs."""
@@ -120,7 +128,7 @@ class ProgramMonitor:
             await self._clock.sleep(CHECK_INTERVAL_S if self._marking_fault is None else MARK_RETRY_S)
 
     async def wait_for_change(self) -> None:
-        """Wait until `faults` or `can_serve_routes` changes."""
+        """Wait until `faults` or `can_serve_routes` changes, or a new containerd is running."""
         await self._changed.wait()
 
     async def find_error(self, uses: Collection[str]) -> SwarmError | None:
@@ -185,6 +193,10 @@ class ProgramMonitor:
         state = await asyncio.to_thread(inspect_process, self._containerd_socket, "" if own is None else own.path)
         files = tuple(installed.fingerprint for installed in needed)
         observation = ContainerdObservation(state, files)
+        if state is ProcessState.CURRENT and self._was_outdated:
+            self._announce_change()  # the node's description has containerd's version
+        if state is not ProcessState.STOPPED:
+            self._was_outdated = state is ProcessState.OUTDATED
         if own is not None and state is ProcessState.OUTDATED:
             are_tested = not any(installed.fault or installed.has_changed for installed in needed)
             if are_tested and files not in self._is_downgrade:
@@ -242,13 +254,11 @@ class ProgramMonitor:
         for program in {fault.program for fault in self.faults} - {fault.program for fault in faults}:
             _log.info("program_repaired", program=program)
         self.faults, self.can_serve_routes = faults, can_serve_routes
+        self._announce_change()
+
+    def _announce_change(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
-
-    def warnings(self) -> list[str]:
-        """Return a message for each fault. An optional feature's program that the node has never had needs none."""
-        faults = (fault for fault in self.faults if fault.program in self._known or fault.uses != table.INIT.uses)
-        return [explain_faults([fault]) for fault in faults]
 
 
 def explain_faults(faults: Sequence[ProgramFault]) -> str:

@@ -65,4 +65,8 @@ async def keep_installed() -> ProgramFault | None:
             return None
         detail = sanitize_text(result.stderr.decode(errors="replace"))
     problem = f"failed, so `apt-get autoremove` may remove the node's programs ({detail})"
-    return ProgramFault("apt-mark", problem, action="repair apt, and run `apt-mark manual containerd runc tini`")
+    return ProgramFault(
+        "apt-mark",
+        problem,
+        action="repair apt, and run `apt-mark manual` for the packages of containerd, runc and tini",
+    )

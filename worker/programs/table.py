@@ -14,7 +14,7 @@ from typing import Final
 from swarmpy.daemon.containerd import SHIM
 from swarmpy.model.host_programs import MIN_VERSIONS, ProgramUse, haproxy_build_defect, is_supported
 from swarmpy.model.node import RUNC, RUNTIME_PREFIX
-from swarmpy.restic.location import restic_candidates
+from swarmpy.restic.location import RESTIC_REQUIREMENT, find_restic_defect, restic_candidates
 
 _HAPROXY_VERSION: Final = re.compile(r"^HA-?Proxy version (\d+\.\d+)", re.MULTILINE)
 _RUNTIME_PACKAGES: Final = frozenset({"runc", "crun"})
@@ -76,7 +76,15 @@ def node_programs(runtimes: Mapping[str, str] | None, *, has_own_containerd: boo
     programs = [
         HAPROXY,
         Program("wg", "wireguard-tools", (ProgramUse.MESH,)),
-        Program("restic", "restic", (ProgramUse.BACKUPS,), False, restic_candidates(), ("version",)),
+        Program(
+            "restic",
+            "restic",
+            (ProgramUse.BACKUPS,),
+            candidates=restic_candidates(),
+            test_arguments=("version",),
+            find_defect=find_restic_defect,
+            requirement=RESTIC_REQUIREMENT,
+        ),
     ]
     if runtimes is None:
         return programs

@@ -172,7 +172,14 @@ _log: Final = structlog.get_logger()
 
 
 class ContainerSubsystem:
-    """A node's container components: the containerd client, images, volumes and the executor."""
+    """A node's container components: the containerd client, images, volumes and the executor.
+
+    Args:
+        node: returns the current node details that are exposed to tasks.
+        tasks: returns this node's service tasks and standalone containers.
+        processes: runs slow operations on a container's files.
+        identity: returns the node's identity, or None outside a cluster.
+    """
 
     def __init__(
         self,
@@ -197,19 +204,14 @@ class ContainerSubsystem:
         programs: ProgramMonitor,
         identity: Callable[[], Identity | None],
     ) -> None:
-        """
-        Args:
-            node: returns the current node details that are exposed to tasks.
-            tasks: returns this node's service tasks and standalone containers.
-            processes: runs slow operations on a container's files.
-        """
         self.client = ContainerdConnection.connect(socket, containerd_namespace(state_dir))
         self.peers = ImagePeers(self.client, managers, identity)
         self.images = LazyImageStore(self.client, state_dir, driver, clock=clock, rng=rng, peers=self.peers)
         self.volume_drivers = VolumeDrivers(tuple(map(Path, file.volume_plugins)), clock, on_volume_change)
         self.volume_mounts = self._make_volume_mounts(VolumeStore(state_dir, clock, on_volume_change))
         self.volume_catalog = self._make_catalog(VolumeUsageReader(self.client.containers, tasks, node), clock)
-        self.processes, self._node, self.rootfs = processes, node, RootfsAccess(state_dir / "run" / "rootfs", processes)
+        self.processes, self._node = processes, node
+        self.rootfs = RootfsAccess(state_dir / "run" / "rootfs", processes)
         directories = TaskDirectories(state_dir / "tasks")
         self.preparer = self._make_preparer(state_dir, networks, files, node, cgroups, file)
         relief = FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks)
