@@ -39,10 +39,10 @@ log = structlog.get_logger()
 
 PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0
-LARGE_UPDATE_BYTES: Final = 1024 * 1024
-MAX_CONCURRENT_LARGE_UPDATES: Final = 16
 MAX_PROGRAM_FAULTS: Final = 24
 MAX_FAULT_USES: Final = 16
+LARGE_UPDATE_BYTES: Final = 1024 * 1024
+MAX_CONCURRENT_LARGE_UPDATES: Final = 16
 """Maximum sessions sending large updates of endpoints or routes at once.
 
 Each holds a copy, and a new leader sends full sets to all nodes.

@@ -43,9 +43,7 @@ class Rebalancer:
         self._store = store
         self._clock = clock
         self._plan = plan
-        self._available_since_s: dict[
-            str, float
-        ] = {}  # monotonic; for nodes that accept tasks and can start containers
+        self._available_since_s: dict[str, float] = {}  # monotonic; for nodes that can start new tasks
         self._new: set[str] = set()  # those that have not triggered a rebalance yet
         self._pending_services: dict[str, None] = {}  # services still to check
 
