@@ -23,9 +23,10 @@ async def test_image_accounts_are_read_once_for_new_containers(harness: Executor
     async with asyncio.TaskGroup() as group:
         for task_id in ("one", "two"):
             group.create_task(harness.executor.prepare(task(task_id), ()))
+    (first,) = harness.rootfs.read  # threads decide which of the two comes first
     await harness.executor.prepare(task("three"), ())
     await harness.executor.prepare(task("three"), ())
-    assert [Path(source).name for source in harness.rootfs.read] == ["one", "three"]
+    assert [Path(source).name for source in harness.rootfs.read] == [Path(first).name, "three"]
 
 
 async def test_a_container_is_started_on_the_root_that_it_was_prepared_with(
