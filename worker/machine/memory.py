@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from swarmpy.worker.machine.kernel_files import find_value, read_file, read_number, sum_values
 
 _ZFS_CACHE_SIZES: Final = re.compile(rb"^(size|c_min) +\d+ +(\d+)$", re.MULTILINE)
-_ZRAM_SIZE_AND_USE: Final = re.compile(rb"^\S*/zram\d+\S*\s+partition\s+(\d+)\s+(\d+)", re.MULTILINE)
+_ZRAM_SIZE_AND_USE: Final = re.compile(rb"^(?:/dev)?/zram\S*+\s++partition\s++(\d++)\s++(\d+)", re.MULTILINE)
 
 
 class NodeMemory(NamedTuple):

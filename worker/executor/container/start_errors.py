@@ -53,8 +53,8 @@ _MESSAGES_BY_PATTERN: Final = (
 )
 # containerd cannot find the shim, or the shim its runtime. The latter resembles runc's error for a missing command.
 _NO_RUNTIME_PATTERN: Final = re.compile(
-    rf'binary not installed \\?"{SHIM}|(?:unable to retrieve OCI runtime error .*|OCI runtime exec failed: )'
-    rf"(?:{_RUNC_EXEC_PREFIX}executable file not|fork/exec (?P<path>\S+): no such file)"
+    rf'binary not installed \\?"{SHIM}|(?:/log\.json: no such file or directory\)|OCI runtime exec failed): '
+    rf"(?:{_RUNC_EXEC_PREFIX}executable file not|fork/exec (?P<path>[^\s:]+): no such file)"
 )
 _RUNTIME_ERROR_PATTERN: Final = re.compile(r"OCI runtime \w+ failed")
 _INVALID_NETNS: Final = "invalid netns path"
