@@ -68,7 +68,9 @@ async def test_a_project_is_guarded_handed_back_after_a_failure_and_adopted(tmp_
     project, hosts = tmp_path / "blog", tmp_path / "blog/data/hosts"
     project.mkdir()
     (project / "compose.yaml").write_text(COMPOSE_FILE)
-    adopt, deploy, list_volumes = (one.text for one in commands("docs/guide/from-compose.md"))
+    adopt, deploy, list_volumes = (
+        command.text for command in commands("docs/guide/from-compose.md") if not command.not_run
+    )
     async with node_with_docker(project) as (node, docker):
 
         async def run(line: str, status: int = 0, **environ: str) -> str:

@@ -61,6 +61,9 @@ class ScriptedExecutor:
         listener.inventory(self.found)
         await asyncio.get_running_loop().create_future()
 
+    async def check_programs(self, task: object) -> None:
+        """The node's programs are always usable."""
+
     async def prepare(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
         self._record_call("prepare", assignment.id)
         await self.pulled.wait()

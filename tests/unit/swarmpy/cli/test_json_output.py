@@ -40,7 +40,7 @@ REPORT_NOTHING = {
     "stack": "deploy rm rollback wait",
     "swarm": "init join leave reconnect restore unlock update",
     "swarm snapshot": "restore save",
-    "system": "dial-stdio prune serve-status shutdown",
+    "system": "dial-stdio prune restart-haproxy serve-status shutdown",
     "token": "create exchange revoke update",
     "user": "bundle create grant login logout revoke rm",
     "volume": "adopt cancel create export import move prune restore rm",

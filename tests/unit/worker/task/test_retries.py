@@ -108,6 +108,19 @@ async def test_process_starts_and_local_tasks_never_give_up(harness: RunnerHarne
     assert harness.status("c").state is TaskState.PREPARING, "it has the port once the one before it has ended"
 
 
+@pytest.mark.parametrize("operation", ["prepare", "start"])
+async def test_a_program_fault_rejects_a_service_task_and_delays_a_local_one(harness, operation):
+    fault = SwarmError(Code.FAILED_PRECONDITION, "runc is missing", reason=Reason.PROGRAM_FAULT)
+    harness.executor.errors[operation] = [fault] * 99
+    await harness.put(assignment(), msgspec.structs.replace(assignment("b"), local=True))
+    status = harness.status()
+    assert (status.state, status.not_ready_reason, status.reason) == (TaskState.REJECTED, fault.message, fault.reason)
+    await harness.clock.advance(RETRY_TIMEOUT_S + 10)
+    harness.executor.errors.clear()
+    await harness.clock.advance(10)
+    assert harness.runner.status("b").state is TaskState.RUNNING
+
+
 async def test_running_preparation_reports_its_retries(harness: RunnerHarness) -> None:
     harness.executor.pulled.clear()
     await harness.put(assignment())
