@@ -86,8 +86,7 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
         if hello is not None and hello.dns_port:
             response.dns_addr = str(Address(hello.dns_address, hello.dns_port))
         response.missing.update({str(capability): reason for capability, reason in member.machine.missing.items()})
-        problems = (*member.endpoints.problems.values(), *member.edge.problems)
-        response.problems.extend([problem for problem in problems if problem not in response.problems])
+        response.problems.extend((*member.endpoints.problems.values(), *member.edge.problems))
         return response
 
     async def Init(self, request: pb.InitRequest, context: Any) -> pb.InitResponse:

@@ -92,12 +92,16 @@ class ProgramMonitor:
         """Like `routes_problem`, but empty if HAProxy is not installed, which may be the admin's choice."""
         faults = self._faults_for(table.HAPROXY.uses)
         is_unusable = faults and not self.can_serve_routes and self._installed[table.HAPROXY.name].path
-        return explain_faults(faults) if is_unusable else ""
+        return (
+            f"{describe_faults(faults)}, so this node serves no routes: {describe_repair(faults)}"
+            if is_unusable
+            else ""
+        )
 
     def warnings(self) -> list[str]:
         """Return a message for each fault that matters on any node. Only the managers know which others do."""
         optional = {ProgramUse.INIT, ProgramUse.MESH, ProgramUse.TRANSFERS, ProgramUse.BACKUPS}
-        if not self.can_serve_routes and not self.haproxy_problem:
+        if not self.can_serve_routes:  # the node's status of routes has `haproxy_problem`
             optional.add(ProgramUse.ROUTES)
         return [explain_faults([fault]) for fault in self.faults if optional.isdisjoint(fault.uses)]
 
