@@ -122,7 +122,11 @@ async def find_denied_images(state_dir: Path, auth: RegistryAuth, images: Collec
     async with asyncio.timeout(TIMEOUT_S), await _registry_client(state_dir) as registry:
         if not await _fails_with(DENIED_CODES, registry.login(auth.registry, _credentials(auth))):
             return []
-        return [one for one in images if await _fails_with(PRIVATE_IMAGE_CODES, registry.resolve(parse_reference(one)))]
+        return [
+            image
+            for image in images
+            if await _fails_with(PRIVATE_IMAGE_CODES, registry.resolve(parse_reference(image)))
+        ]
 
 
 async def has_vanished(state_dir: Path, auth: RegistryAuth | None, image: str) -> bool:

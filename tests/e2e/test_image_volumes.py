@@ -184,7 +184,7 @@ async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(proje
     await project.swarm.until(is_named, what="the volume has a name")
     await project.sh("echo two >>/data/rows")
     assert await project.sh("rm /app/code && echo 2 >>/app/settings && cat /app/*") == "default2"
-    assert [one.id for one in await project.swarm.running(f"{project.stack}_app", 1)] == [task.id]
+    assert [running.id for running in await project.swarm.running(f"{project.stack}_app", 1)] == [task.id]
     await project.deploy(2, ["/data"])
     assert shlex.split(await project.sh("cat /data/rows")) == ["one", "two"]
 

@@ -119,7 +119,7 @@ def _public(address: str) -> str:
 
 
 def own_rules(existing: Iterable[UfwRule]) -> set[PortRule]:
-    return {rule for one in existing if one.comment == OWN_COMMENT and (rule := as_port_rule(one))}
+    return {port for rule in existing if rule.comment == OWN_COMMENT and (port := as_port_rule(rule))}
 
 
 def as_port_rule(rule: UfwRule) -> PortRule | None:

@@ -45,7 +45,7 @@ class KeptImages:
 
     async def apply(self, stack: ConvertedStack, existing: Iterable[Service]) -> ConvertedStack:
         """Return the stack with the images that its services keep. The resolver then leaves those alone."""
-        deployed, services = {one.name: one for one in existing}, []
+        deployed, services = {service.name: service for service in existing}, []
         await self._repeat_issues(stack, deployed)
         if self._request.has_resolve_flag:
             return stack

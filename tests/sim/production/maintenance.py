@@ -121,7 +121,7 @@ class Maintenance(Actor):
 
     def _cannot_restart(self, name: str) -> bool:
         node, members = self.cluster.node(name), self.cluster.serving(QUORUM)
-        has_two_members = sum(one.node == name for one in members) > 1
+        has_two_members = sum(member.node == name for member in members) > 1
         return (
             node.state is NodeState.DOWN or not node.boot_id or has_two_members or bool(node.description.program_faults)
         )
