@@ -11,7 +11,14 @@ from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault, ProgramUse, describe_faults, describe_repair
+from swarmpy.model.host_programs import (
+    CONTAINERD_USES,
+    ProgramFault,
+    ProgramUse,
+    describe_faults,
+    describe_repair,
+    faults_for,
+)
 from swarmpy.model.issues import Condition, Severity
 from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import blocking_faults, program_uses
@@ -27,9 +34,8 @@ def find_program_issues(view: StoreView, node: Node) -> Iterator[tuple[Condition
     """Yield one issue for the programs that the node needs and cannot use, and one for faults that stop nothing."""
     faults = node.description.program_faults
     uses = _uses_on(view, node) if faults else set()
-    if unusable := [fault for fault in faults if uses.intersection(fault.uses)]:
-        is_critical = any(CONTAINERD_USES.intersection(fault.uses) for fault in unusable)
-        severity = Severity.CRITICAL if is_critical else Severity.WARNING
+    if unusable := faults_for(faults, uses):
+        severity = Severity.CRITICAL if faults_for(unusable, CONTAINERD_USES) else Severity.WARNING
         yield Condition.PROGRAM_UNUSABLE, severity, f"cannot use {_names(unusable)}", _advice(node, unusable)
     if harmless := [fault for fault in faults if not fault.uses]:
         summary = f"needs attention for {_names(harmless)}"
@@ -38,7 +44,7 @@ def find_program_issues(view: StoreView, node: Node) -> Iterator[tuple[Condition
 
 def has_fault(node: Node, use: ProgramUse) -> bool:
     """Return whether a program for this use is unusable. Its issue then replaces those of the consequences."""
-    return any(use in fault.uses for fault in node.description.program_faults)
+    return bool(faults_for(node.description.program_faults, (use,)))
 
 
 def find_awaited_repair(view: StoreView, service: Service, task: Task) -> tuple[Node, IssueAdvice] | None:

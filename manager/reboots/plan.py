@@ -34,7 +34,7 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.host_programs import ProgramFault, ProgramUse, describe_faults
+from swarmpy.model.host_programs import ProgramFault, ProgramUse, describe_faults, faults_for
 from swarmpy.model.members import has_members, member_names
 from swarmpy.model.node import Capability, Node, turn_key
 from swarmpy.model.operation import OperationKind
@@ -155,7 +155,7 @@ def _faults_after_boot(node: Node, service: Service) -> list[ProgramFault]:
     """
     uses = program_uses(service.spec.task)
     needed = {*uses, ProgramUse.BOOT} if uses else set()
-    return [fault for fault in node.description.program_faults if fault.package and needed.intersection(fault.uses)]
+    return [fault for fault in faults_for(node.description.program_faults, needed) if fault.package]
 
 
 def summarize_reboots(view: StoreView) -> str:

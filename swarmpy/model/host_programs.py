@@ -1,7 +1,7 @@
 """The host's programs: the versions that the installer and the node require, and the faults that a node reports."""
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -56,6 +56,11 @@ class ProgramFault(Model, frozen=True):
     uses: tuple[str, ...] = ()
     package: str = ""
     action: str = ""
+
+
+def faults_for(faults: Iterable[ProgramFault], uses: Collection[str]) -> list[ProgramFault]:
+    """Return the faults that make any of these uses fail."""
+    return [fault for fault in faults if any(use in uses for use in fault.uses)]
 
 
 def describe_faults(faults: Sequence[ProgramFault]) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from swarmpy.model.host_programs import ProgramFault, ProgramUse
+from swarmpy.model.host_programs import ProgramFault, ProgramUse, faults_for
 from swarmpy.model.logs.log_options import needs_newer_release
 from swarmpy.model.network import HOST, PREDEFINED, NetworkSpec
 from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability
@@ -84,7 +84,7 @@ def runtime_use(task: TaskSpec) -> str:
 
 def blocking_faults(faults: Iterable[ProgramFault], task: TaskSpec) -> list[ProgramFault]:
     """Return those of a node's faults that keep it from starting a task."""
-    return [fault for fault in faults if any(use in fault.uses for use in program_uses(task))]
+    return faults_for(faults, program_uses(task))
 
 
 def needed_permissions(isolation: Isolation) -> tuple[str, ...]:

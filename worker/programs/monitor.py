@@ -15,7 +15,14 @@ from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import make_directory, write_atomic
-from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault, ProgramUse, describe_faults, describe_repair
+from swarmpy.model.host_programs import (
+    CONTAINERD_USES,
+    ProgramFault,
+    ProgramUse,
+    describe_faults,
+    describe_repair,
+    faults_for,
+)
 from swarmpy.reasons import Reason
 from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import packages, table
@@ -90,7 +97,7 @@ class ProgramMonitor:
     @property
     def haproxy_problem(self) -> str:
         """Like `routes_problem`, but empty if HAProxy is not installed, which may be the admin's choice."""
-        faults = self._faults_for(table.HAPROXY.uses)
+        faults = faults_for(self.faults, table.HAPROXY.uses)
         is_unusable = faults and not self.can_serve_routes and self._installed[table.HAPROXY.name].path
         return (
             f"{describe_faults(faults)}, so this node serves no routes: {describe_repair(faults)}"
@@ -154,11 +161,8 @@ class ProgramMonitor:
     def _installed_for(self, uses: Collection[str]) -> list[InstalledProgram]:
         return [installed for installed in self._installed.values() if not set(uses).isdisjoint(installed.program.uses)]
 
-    def _faults_for(self, uses: Collection[str]) -> list[ProgramFault]:
-        return [fault for fault in self.faults if any(use in uses for use in fault.uses)]
-
     def _error_for(self, uses: Collection[str]) -> SwarmError | None:
-        faults = self._faults_for(uses)
+        faults = faults_for(self.faults, uses)
         return precondition(explain_faults(faults), Reason.PROGRAM_FAULT) if faults else None
 
     def _follow_external_path(self) -> None:

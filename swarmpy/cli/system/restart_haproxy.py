@@ -6,7 +6,7 @@ import click
 
 from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
-from swarmpy.model.host_programs import ProgramUse, describe_faults, describe_repair
+from swarmpy.model.host_programs import ProgramUse, describe_faults, describe_repair, faults_for
 
 
 @click.command("restart-haproxy")
@@ -21,7 +21,7 @@ def restart_haproxy(session: Session) -> None:
 
     session.require_local("`swarmpy system restart-haproxy`", "run it on the node")
     description = session.run(lambda client: client.node.info()).description
-    if faults := [fault for fault in description.program_faults if ProgramUse.ROUTES in fault.uses]:
+    if faults := faults_for(description.program_faults, (ProgramUse.ROUTES,)):
         raise precondition(f"{describe_faults(faults)}, so it would not start again: {describe_repair(faults)}")
     with SupervisorClient(socket_path(state_dir(session.state_dir, session.environ))) as supervisor:
         supervisor.restart("haproxy")
