@@ -344,7 +344,8 @@ class EndpointSpec(Model, frozen=True):
 class ServiceSpec(Model, frozen=True):
     """The whole desired state of a service; the unit that create, update and rollback replace.
 
-    Without `omitted`, every update setting counts as explicit.
+    Without `omitted`, every update setting counts as explicit. With `at_most_one`, two tasks of the service never run
+    at the same time, even if that leaves it without any while a node is silent.
     """
 
     name: str = ""
@@ -359,6 +360,7 @@ class ServiceSpec(Model, frozen=True):
     autoscaling: AutoscalingPolicy | None = None
     backup: BackupPolicy | None = None
     omitted: OmittedSettings | None = None
+    at_most_one: bool = False
 
     @property
     def follows_load(self) -> bool:

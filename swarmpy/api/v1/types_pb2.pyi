@@ -2026,7 +2026,9 @@ class ServiceSpec(_message.Message):
     AUTOSCALING_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     OMITTED_FIELD_NUMBER: _builtins.int
+    AT_MOST_ONE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    at_most_one: _builtins.bool
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -2066,10 +2068,11 @@ class ServiceSpec(_message.Message):
         autoscaling: Global___AutoscalingPolicy | None = ...,
         backup: Global___BackupPolicy | None = ...,
         omitted: Global___OmittedSettings | None = ...,
+        at_most_one: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "mode", b"mode", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_most_one", b"at_most_one", "autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
