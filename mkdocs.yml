@@ -39,6 +39,7 @@ nav:
           - reference/node.md
           - reference/firewall.md
           - reference/managers.md
+          - reference/outages.md
           - reference/upgrading.md
           - reference/backups.md
           - reference/recovery.md

@@ -47,6 +47,7 @@ _VISIBLE_FIELDS: Final[Mapping[str, str]] = {
     "NetworkAddress": "network_id address",
     "NetworkSpec": "name labels subnet gateway ip_range aux_addresses config_from",
     "Node": "id message addr data_addr boot_id observed_addr former_hostnames",
+    "NodeAbsence": "cause",
     "NodeDescription": "hostname engine_labels engine_version capabilities container_runtime storage_driver subnets "
     "firewall_problems",
     "NodeMesh": "address public_key former_address problem",

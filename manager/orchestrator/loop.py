@@ -61,6 +61,7 @@ class Orchestrator:
 
     Args:
         is_silent: returns whether a node's heartbeat is overdue.
+        is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
     """
 
     def __init__(
@@ -71,9 +72,11 @@ class Orchestrator:
         random_bytes: RandomBytes,
         throttle: Throttle = no_throttle,
         is_silent: Callable[[str], bool] = lambda node_id: False,
+        is_failing_requests: Callable[[str], bool] = lambda service_id: False,
     ) -> None:
         self._store = store
         self._throttle, self._is_silent = throttle, is_silent
+        self._is_failing_requests = is_failing_requests
         self._clock = clock
         self._random_bytes = random_bytes
         self._queue = WorkQueue()

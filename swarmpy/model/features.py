@@ -256,6 +256,9 @@ ADOPTIONS: Final = 10
 PROGRAM_FAULTS: Final = 11
 """Minimum feature level for recording the programs that are missing or broken on a node."""
 
+NODE_ABSENCES: Final = 11
+"""Minimum feature level for recording since when and why a node is down."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -195,6 +195,26 @@ class NodeSecurity(Model, frozen=True):
     unlock_key: str = ""
 
 
+class AbsenceCause(enum.StrEnum):
+    """Why a node is down.
+
+    SILENT: its heartbeats have stopped. It may still run its tasks.
+    NETWORK: the same, together with most workers, so that the network is the likely cause.
+    OFF: it runs no tasks. It has left the swarm, or an admin has confirmed that it is off.
+    """
+
+    SILENT = "silent"
+    NETWORK = "network"
+    OFF = "off"
+
+
+class NodeAbsence(Model, frozen=True):
+    """What the managers know about a node that is down. `since` is the Unix time at which it was marked down."""
+
+    since: float = 0.0
+    cause: AbsenceCause = AbsenceCause.SILENT
+
+
 class Node(Model, frozen=True):
     """A stored node.
 
@@ -205,7 +225,8 @@ class Node(Model, frozen=True):
     The API writes `spec`. The dispatcher writes `description`, `state`, `message`, the addresses, `boot_id`,
     `unserved_ports` and `security`. `user_port_problem` is the reason why a manager does not serve the user port.
     The dispatcher also writes `former_hostnames`, case-folded and newest first, which constraints still match.
-    `reboot` is set from the request for a reboot until its end.
+    `reboot` is set from the request for a reboot until its end. The dispatcher sets `absence` while the node is down
+    (feature level 11), and the API changes its cause for an admin; read it through `swarmpy.model.absence`.
 
     In a swarm with a mesh, the leader's mesh loops write `mesh`, and the dispatcher writes `observed_addr`, the
     source address of the node's session.
@@ -231,6 +252,7 @@ class Node(Model, frozen=True):
     mesh: NodeMesh | None = None
     observed_addr: str = ""
     former_hostnames: tuple[str, ...] = ()
+    absence: NodeAbsence | None = None
 
     @property
     def role(self) -> NodeRole:

@@ -3989,6 +3989,7 @@ class Node(_message.Message):
     MESH_FIELD_NUMBER: _builtins.int
     OBSERVED_ADDR_FIELD_NUMBER: _builtins.int
     FORMER_HOSTNAMES_FIELD_NUMBER: _builtins.int
+    ABSENCE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -4023,6 +4024,10 @@ class Node(_message.Message):
     def former_hostnames(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """which `node.hostname` constraints still match"""
 
+    @_builtins.property
+    def absence(self) -> Global___NodeAbsence:
+        """absent unless the node is down"""
+
     def __init__(
         self,
         *,
@@ -4046,14 +4051,39 @@ class Node(_message.Message):
         mesh: Global___NodeMesh | None = ...,
         observed_addr: _builtins.str = ...,
         former_hostnames: _abc.Iterable[_builtins.str] | None = ...,
+        absence: Global___NodeAbsence | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "manager", b"manager", "mesh", b"mesh", "reboot", b"reboot", "security", b"security", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["absence", b"absence", "description", b"description", "manager", b"manager", "mesh", b"mesh", "reboot", b"reboot", "security", b"security", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "former_hostnames", b"former_hostnames", "id", b"id", "manager", b"manager", "mesh", b"mesh", "message", b"message", "observed_addr", b"observed_addr", "reboot", b"reboot", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absence", b"absence", "addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "former_hostnames", b"former_hostnames", "id", b"id", "manager", b"manager", "mesh", b"mesh", "message", b"message", "observed_addr", b"observed_addr", "reboot", b"reboot", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class NodeAbsence(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SINCE_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    since: _builtins.float
+    """when the node was marked down, Unix time"""
+    cause: _builtins.str
+    """"network" or "off"; empty: silent"""
+    def __init__(
+        self,
+        *,
+        since: _builtins.float = ...,
+        cause: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "since", b"since"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeAbsence: _TypeAlias = NodeAbsence  # noqa: Y015
 
 @_typing.final
 class NodeReboot(_message.Message):

@@ -1,0 +1,128 @@
+"""The fate of a task whose node is down. Every component that replaces, waits for or reports such a task asks here.
+
+The managers cannot tell a machine that is off from one that is cut off and still runs its tasks. A replacement may
+therefore be a second copy, and each task waits for as long as a second copy would cost more than the outage:
+
+    the task                                         waits                           fate while it waits
+    belongs to a service with `at_most_one`          until its node is known off     AWAITS_CONFIRMATION
+    has its data on the node                         until the data is given up      AWAITS_DATA
+    belongs to a job                                 for 5 minutes                   AWAITS_RESULT
+    is on one of many nodes that fell silent         for 10 minutes, unless needed   AWAITS_NETWORK
+    is any other                                     not at all
+
+After that its fate is REPLACEABLE. That starts a replacement, but does not stop the task: if the node returns first,
+the task stays (`manager/orchestrator/slot.py`). `manager/dispatcher/heartbeats.py` decides when a node is down.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from typing import Final, NamedTuple
+
+from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.task import Task
+
+JOB_WAIT_S: Final = 300.0
+NETWORK_WAIT_S: Final = 600.0
+
+
+class TaskFate(enum.Enum):
+    """What the state of its node means for a task. See the module's table for the waits.
+
+    UNAFFECTED: the task has no node, or its node is not down.
+    REPLACEABLE: nothing waits for the task, but it may still run, and it continues if its node returns in time.
+    LOST: its node was removed, or a user has given up its data. It must not continue.
+    """
+
+    UNAFFECTED = enum.auto()
+    AWAITS_CONFIRMATION = enum.auto()
+    AWAITS_DATA = enum.auto()
+    AWAITS_RESULT = enum.auto()
+    AWAITS_NETWORK = enum.auto()
+    REPLACEABLE = enum.auto()
+    LOST = enum.auto()
+
+
+class Ruling(NamedTuple):
+    """A task's fate, and the Unix time at which that changes if nothing else happens."""
+
+    fate: TaskFate
+    until: float = math.inf
+
+    @property
+    def is_given_up(self) -> bool:
+        """Whether the swarm continues as if the task had stopped."""
+        return self.fate in (TaskFate.REPLACEABLE, TaskFate.LOST)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the task's node is down, and the swarm waits for it."""
+        return not self.is_given_up and self.fate is not TaskFate.UNAFFECTED
+
+
+class SlotData(enum.Enum):
+    """Whether a task's slot depends on data on the task's node. ABANDONED means that a user has given that data up."""
+
+    NONE = enum.auto()
+    REQUIRED = enum.auto()
+    ABANDONED = enum.auto()
+
+
+UNAFFECTED: Final = Ruling(TaskFate.UNAFFECTED)
+
+
+def node_absence(node: Node) -> NodeAbsence | None:
+    """Return what is known about a node that is down; None for any other. Below feature level 11, no cause is stored."""
+    if node.state is not NodeState.DOWN:
+        return None
+    return node.absence or NodeAbsence(since=node.updated_at)
+
+
+def may_run_tasks(node: Node | None) -> bool:
+    """Return whether a node may be running tasks: it is neither removed (None) nor known to be off."""
+    return node is not None and ((absence := node_absence(node)) is None or absence.cause is not AbsenceCause.OFF)
+
+
+def rule_on_task(
+    spec: ServiceSpec,
+    task: Task,
+    node: Node | None,
+    now: float,
+    *,
+    data: SlotData = SlotData.NONE,
+    is_needed: bool = False,
+) -> Ruling:
+    """Return the fate of a task that has not been reported as stopped.
+
+    Args:
+        spec: the spec of the task's service.
+        node: the task's node; None if that was removed.
+        now: the Unix time.
+        is_needed: the service cannot do without this replica: it has no reachable one, or those are failing requests.
+    """
+    if not task.node_id:
+        return UNAFFECTED
+    if node is None:
+        return Ruling(TaskFate.LOST)
+    if (absence := node_absence(node)) is None:
+        return UNAFFECTED
+    may_run = may_run_tasks(node) and task.desired_state is not TaskState.READY  # a held task cannot have started
+    if may_run and spec.at_most_one:
+        return Ruling(TaskFate.AWAITS_CONFIRMATION)
+    if data is not SlotData.NONE:
+        return Ruling(TaskFate.AWAITS_DATA if data is SlotData.REQUIRED else TaskFate.LOST)
+    if may_run and spec.mode.kind.is_job:
+        return _wait(TaskFate.AWAITS_RESULT, absence, JOB_WAIT_S, now)
+    if may_run and task.is_wanted and absence.cause is AbsenceCause.NETWORK and not is_needed:
+        return _wait(TaskFate.AWAITS_NETWORK, absence, NETWORK_WAIT_S, now)
+    return Ruling(TaskFate.REPLACEABLE)
+
+
+def _wait(fate: TaskFate, absence: NodeAbsence, duration_s: float, now: float) -> Ruling:
+    """Return `fate` until the node has been down for `duration_s`. A clock that was set back at most doubles that."""
+    if abs(now - absence.since) < duration_s:
+        return Ruling(fate, absence.since + duration_s)
+    return Ruling(TaskFate.REPLACEABLE)
