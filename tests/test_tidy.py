@@ -240,6 +240,7 @@ PURE: Final = (
     "manager/scheduler/filters.py",
     "manager/scheduler/placement.py",
     "manager/stats/history.py",
+    "manager/stats/overload.py",
     "manager/stats/samples.py",
     "manager/store/codec.py",
     "manager/store/commit.py",

@@ -13,6 +13,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.stats.history import UsageHistory
+from swarmpy.manager.stats.overload import LOOKBACK_S, is_failing
 from swarmpy.manager.stats.samples import NodeStatsSample, NodeStatsTable, ServiceUsageAggregator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -154,6 +155,11 @@ class ClusterStats:
         history = self._service_history if isinstance(subject, Service) else self._node_history
         after_s = self._clock.monotonic() - since_s
         return history.points(subject.id, after_s=after_s, unix_offset_s=self._unix_offset_s())
+
+    def is_failing_requests(self, service_id: str) -> bool:
+        """Return whether a service's requests through the nodes that report are failing or queuing up."""
+        after_s = self._clock.monotonic() - LOOKBACK_S
+        return is_failing(self._service_history.points(service_id, after_s=after_s, unix_offset_s=0.0))
 
     def _unix_offset_s(self) -> float:
         return self._clock.now() - self._clock.monotonic()

@@ -268,3 +268,20 @@ async def test_the_autoscaler_gets_no_stale_sample_while_the_stats_loop_is_down(
     assert leader.stats.samples().keys() == {"n1"}
     await leader.clock.advance(60)
     assert leader.stats.samples() == {}
+
+
+async def test_service_fails_requests_while_the_nodes_that_are_up_report_errors(leader):
+    async def is_failing_after_reports(errors):
+        for _ in range(2):
+            await leader.clock.advance(5)
+            leader.report("n1", web_traffic("w1", 100, 0))
+            leader.report("n2", web_traffic("w1", 100, errors))
+            await leader.stats.record_history()
+        return leader.stats.is_failing_requests("web")
+
+    assert not await is_failing_after_reports(errors=0)
+    assert await is_failing_after_reports(errors=50)
+    assert not leader.stats.is_failing_requests("db")
+    assert not leader.stats.is_failing_requests("removed")
+    await leader.change(NODES, "n2", state=NodeState.DOWN)
+    assert not await is_failing_after_reports(errors=50)
