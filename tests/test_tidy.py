@@ -185,7 +185,6 @@ PURE: Final = (
     "manager/orchestrator/progress.py",
     "manager/orchestrator/modes.py",
     "manager/orchestrator/runs.py",
-    "manager/orchestrator/restart.py",
     "manager/orchestrator/updater.py",
     "manager/orchestrator/apply.py",
     "manager/orchestrator/work_queue.py",

@@ -12,6 +12,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
 from swarmpy.model.endpoints import PortHistory, SmokeTest
 from swarmpy.model.image_volumes import is_image_volume
+from swarmpy.model.local_restart import LocalRestartPolicy
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import ServiceVersion, version_id
@@ -50,7 +51,8 @@ class Assignment(Model, frozen=True):
     `reports_image_volumes` asks for the paths that need a named volume (`swarmpy.model.image_volumes`).
 
     `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other.
-    `accepts_data` means that a user has accepted the task's half initialized volumes.
+    `accepts_data` means that a user has accepted the task's half initialized volumes. `restart` is None unless
+    the node may restart the task in place while it has no managers; a leader of an earlier release never allows that.
     """
 
     id: str
@@ -77,6 +79,7 @@ class Assignment(Model, frozen=True):
     reports_image_volumes: bool = False
     first_start_s: float = 0.0
     accepts_data: bool = False
+    restart: LocalRestartPolicy | None = None
 
     @property
     def task_slot(self) -> SlotId:
@@ -138,6 +141,7 @@ class UnresolvedAssignment:
     reports_image_volumes: bool = False
     first_start_s: float = 0.0
     accepts_data: bool = False
+    restart: LocalRestartPolicy | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,6 +226,7 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         reports_image_volumes=row.reports_image_volumes,
         first_start_s=row.first_start_s,
         accepts_data=row.accepts_data,
+        restart=row.restart,
     )
 
 
@@ -260,6 +265,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         reports_image_volumes=new.reports_image_volumes,
         version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,
+        restart=new.restart,
     )
     return None if merged == old else merged
 

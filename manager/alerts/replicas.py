@@ -95,6 +95,8 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
     if _is_in_crash_loop(task, now) or (is_overdue and (task.state.is_stopped or task.hold_until > now)):
         stopped = (one for one in reversed(history) if one.state.is_stopped and not one.desired_reason)
         crashed = next((one for one in stopped if one.place == task.place), None)
+        if not task.state.is_stopped:
+            crashed = task.previous_run or crashed
         return StuckSlot(task, crashed, task.attempts_since if task.attempts == task.restarts else 0.0)
     if task.restarts and not task.ready and (unhealthy := _unhealthy_predecessor(task, history)):
         return StuckSlot(task, unhealthy, task.attempts_since)

@@ -29,6 +29,7 @@ from swarmpy.model import features
 from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import for_worker, is_image_volume
+from swarmpy.model.local_restart import local_restart_policy
 from swarmpy.model.network import to_network_row
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
@@ -230,8 +231,11 @@ class AssignmentTracker:
         if version is not None and version.task.runtime is Runtime.CONTAINER:
             assigned.keeps_files = (cluster := find_cluster(view)) is not None and cluster.spec.has_safe_defaults
             assigned.first_start_s = _first_start_s(view, task)  # its image's volumes may not be mounts yet
+        service = view.get(SERVICES, task.service_id)
+        if service is not None and (restart := local_restart_policy(service, task)) is not None:
+            assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, to_proto(restart)))
         if version is not None and version.ports:
-            slot_tasks, service = view.find(TASKS, "place", task.place_key), view.get(SERVICES, task.service_id)
+            slot_tasks = view.find(TASKS, "place", task.place_key)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
             history = port_history(task, slot_tasks, aliases)
             if service is not None:

@@ -127,7 +127,10 @@ def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[
         status = msgspec.structs.replace(status, has_listened=False, is_initializing=False, half_initialized=())
     if (status.http_status or status.previous_http_status) and cluster_level(tx) < features.SMOKE_TEST_STATUSES:
         status = msgspec.structs.replace(status, http_status=0, previous_http_status=0)
-    has_history = (status.oom_kills or status.state is TaskState.FAILED) and cluster_level(tx) >= features.TASK_FAILURES
+    if status.local_restarts and cluster_level(tx) < features.LOCAL_RESTARTS:
+        status = msgspec.structs.replace(status, local_restarts=None)
+    has_failed = status.oom_kills or status.local_restarts or status.state is TaskState.FAILED
+    has_history = has_failed and cluster_level(tx) >= features.TASK_FAILURES
     if status.oom_kills and not has_history:
         status = msgspec.structs.replace(status, oom_kills=0)
     if should_apply(task, node_id, status):

@@ -10,7 +10,6 @@ import msgspec
 
 from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPreparedTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.history import tasks_in_slot
-from swarmpy.manager.orchestrator.restart import exited_on_its_own
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, inherited_source, version_origin
@@ -28,6 +27,7 @@ from swarmpy.model.image_volumes import add_image_volumes
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
+from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task

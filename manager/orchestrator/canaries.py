@@ -12,11 +12,12 @@ from heapq import nlargest, nsmallest
 
 from swarmpy.manager.orchestrator.judge import judge_symptom, prepare_grace_s
 from swarmpy.manager.orchestrator.lanes import has_canary
-from swarmpy.manager.orchestrator.restart import exited_on_its_own
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
+from swarmpy.model.failures import all_runs
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import canary_count
+from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -120,7 +121,9 @@ class CanarySlots:
 def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
     """Return the first canary that exited since the release was last updated or resumed, however long it had run."""
     revision = max(service.spec_revision, service.retry_revision)
-    exited = (task for task in canaries if exited_on_its_own(task) and not task.has_program_fault)
+    # A previous run has the version of its task's row, which keeps changing.
+    runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)
+    exited = (task for task in runs if exited_on_its_own(task) and not task.has_program_fault)
     return next((task for task in exited if task.version >= revision), None)
 
 

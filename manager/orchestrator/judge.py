@@ -34,16 +34,17 @@ from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.lanes import split_slot
 from swarmpy.manager.orchestrator.modes import desired_states
 from swarmpy.manager.orchestrator.proof import EARLY_S
-from swarmpy.manager.orchestrator.restart import exited_on_its_own, plan_restart, ready_duration_s, should_restart
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.failures import all_runs
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.members import describe_wait
 from swarmpy.model.place import SlotId
 from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
 from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.restart import exited_on_its_own, plan_restart, ready_duration_s, should_restart
 from swarmpy.model.retries import describe_given_up, has_given_up, is_retried
 from swarmpy.model.run_once import has_finished_a_batch, restart_policy
 from swarmpy.model.service import Service, UpdateStatus
@@ -306,7 +307,7 @@ def find_update_failure(context: ServiceContext, tasks: Iterable[Task]) -> Findi
     The finding is good only for a worker that has finished a batch. Any other version is proven by `proof.py`.
     """
     service, finding = context.service, _PENDING
-    for task in tasks:
+    for task in all_runs(tasks):
         if task.is_wanted:
             finding = finding if finding.state is VerdictState.GOOD else judge_symptom(context, task)
         elif not exited_on_its_own(task) or _is_finished(service, task) or task.has_program_fault:

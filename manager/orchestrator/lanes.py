@@ -11,12 +11,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
-from swarmpy.manager.orchestrator.restart import exited_on_its_own
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_canary, is_retired
 from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 

@@ -21,12 +21,12 @@ from functools import cached_property
 from itertools import chain
 from typing import Final
 
-from swarmpy.manager.orchestrator.restart import exited_on_its_own, ready_duration_s
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
 from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.restart import exited_on_its_own, ready_duration_s
 from swarmpy.model.run_once import has_finished_a_batch
 from swarmpy.model.service import Service
 from swarmpy.model.spec import UpdateConfig
@@ -107,6 +107,8 @@ class VersionProof:
 
     def last_exit(self, task: Task) -> Task | None:
         """Return the task whose exit has caused this one to be started, if the history still has it."""
+        if (previous := task.previous_run) is not None:
+            return previous
         earlier = reversed(self._slot_tasks(task.place)) if task.restarts else ()
         same = (one for one in earlier if one.created_at < task.created_at and one.spec_version == task.spec_version)
         return next(filter(exited_on_its_own, same), None)

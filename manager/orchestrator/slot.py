@@ -34,13 +34,13 @@ import msgspec
 
 from swarmpy import legacy_messages
 from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPreparedTask, StartTask, StopTask
-from swarmpy.manager.orchestrator.restart import exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, prefers_start_first
 from swarmpy.manager.volumes.hostnames import effective_hostname
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
+from swarmpy.model.restart import exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.model.retries import is_retried
 from swarmpy.model.run_once import restart_policy
 from swarmpy.model.states import RestartCondition, TaskState

@@ -13,13 +13,13 @@ A loop that does not end is reported as missing replicas instead.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
 
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task, TaskStatus
+from swarmpy.model.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import Reason
 
 PATTERN_WINDOW_S: Final = 1800.0
@@ -73,7 +73,9 @@ def recent_failures(tasks: Collection[Task], now: float) -> RecentFailures:
 
 
 def record_status(task: Task, status: TaskStatus, now: float) -> Task:
-    """Return the task with a new status, and with the crash or the OOM kills that this reports."""
+    """Return the task with a new status, and with the restarts, the crash or the OOM kills that this reports."""
+    if status.local_restarts is not None:
+        task = _with_local_restarts(task, status.local_restarts, now)
     updated = task.with_status(status)
     kills = count_new_oom_kills(task, updated)
     has_crashed = is_crash(updated)
@@ -84,6 +86,36 @@ def record_status(task: Task, status: TaskStatus, now: float) -> Task:
         crash_times=(*task.crash_times, *[now] * has_crashed)[-MAX_FAILURE_TIMES:],
         oom_times=(*task.oom_times, *[now] * min(kills, MAX_FAILURE_TIMES))[-MAX_FAILURE_TIMES:],
     )
+
+
+def _with_local_restarts(task: Task, reported: LocalRestarts, now: float) -> Task:
+    """Return the task with the counters and the history that a replacement would have after the reported restarts."""
+    known = task.local_restarts or LocalRestarts()
+    if reported.count <= known.count:
+        return task
+    ahead_s = max(0.0, reported.exited_at - now)  # the node's clock may be ahead
+
+    def extended(stored: tuple[float, ...], times: tuple[float, ...], counted: tuple[float, ...]) -> tuple[float, ...]:
+        return (*stored, *(at - ahead_s for at in times if at not in counted))[-MAX_FAILURE_TIMES:]
+
+    return msgspec.structs.replace(
+        task,
+        hold_until=reported.exited_at - ahead_s,
+        restarts=reported.restarts,
+        attempts=reported.attempts,
+        attempts_since=reported.attempts_since,
+        total_restarts=task.total_restarts + reported.count - known.count,
+        crash_times=extended(task.crash_times, reported.crash_times, known.crash_times),
+        oom_times=extended(task.oom_times, reported.oom_times, known.oom_times),
+    )
+
+
+def all_runs(tasks: Iterable[Task]) -> Iterator[Task]:
+    """Yield the tasks, each after its previous run if its node has restarted it in place."""
+    for task in tasks:
+        if (previous := task.previous_run) is not None:
+            yield previous
+        yield task
 
 
 def count_new_oom_kills(before: Task, after: Task) -> int:

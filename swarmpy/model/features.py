@@ -259,6 +259,9 @@ PROGRAM_FAULTS: Final = 11
 NODE_ABSENCES: Final = 11
 """Minimum feature level for recording since when and why a node is down."""
 
+LOCAL_RESTARTS: Final = 11
+"""Minimum feature level for recording the restarts that a node has made without managers."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

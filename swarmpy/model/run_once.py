@@ -43,8 +43,12 @@ def may_run_once(service: Service) -> bool:
 
 def is_interrupted_server(service: Service, task: Task) -> bool:
     """Return whether a task that exited with code 0 is restarted, although its condition is `on-failure`."""
-    is_unfinished = task.has_listened or task.status_reason == Reason.SIGNALLED
-    return task.state is TaskState.COMPLETE and is_unfinished and may_run_once(service)
+    return is_unfinished_exit(task) and may_run_once(service)
+
+
+def is_unfinished_exit(task: Task) -> bool:
+    """Return whether a task has exited with code 0 after it was signalled, or had listened on a port."""
+    return task.state is TaskState.COMPLETE and (task.has_listened or task.status_reason == Reason.SIGNALLED)
 
 
 def find_stopped_task(service: Service, tasks: Collection[Task]) -> Task | None:

@@ -24,6 +24,27 @@ _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*
 """Terminal escape sequences: CSI (such as colors), OSC (titles and links) and single-character ones."""
 
 
+class LocalRestarts(Model, frozen=True):
+    """The restarts in place that a task's node has made without managers. Times are Unix times of the node's clock.
+
+    `count` is their number. The next five fields are like those of `Task`, but the times are only of these exits. The
+    rest describes the last exit, like a final `TaskStatus`. See `swarmpy.model.local_restart`.
+    """
+
+    count: int = 0
+    restarts: int = 0
+    attempts: int = 0
+    attempts_since: float = 0.0
+    crash_times: tuple[float, ...] = ()
+    oom_times: tuple[float, ...] = ()
+    state: TaskState = TaskState.FAILED
+    exited_at: float = 0.0
+    ready_since: float = 0.0
+    exit_code: int | None = None
+    error: str = ""
+    reason: str = ""
+
+
 class TaskStatus(Model, frozen=True):
     """A task's status as reported by its worker. Times are Unix timestamps.
 
@@ -46,6 +67,8 @@ class TaskStatus(Model, frozen=True):
 
     `http_status` is the task's last status in its smoke test, and `previous_http_status` the previous version's status
     for the same request (feature level 10). See `swarmpy.model.smoke_test`.
+
+    `local_restarts` is None unless the node has restarted the task in place (feature level 11).
     """
 
     state: TaskState
@@ -68,13 +91,16 @@ class TaskStatus(Model, frozen=True):
     half_initialized: tuple[str, ...] = ()
     http_status: int = 0
     previous_http_status: int = 0
+    local_restarts: LocalRestarts | None = None
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
 
         The limit matters because every task's status is held in memory, in messages and in the Raft log.
         """
+        history = self.local_restarts
         texts = self.message + self.error + self.not_ready_reason + self.hidden_files
+        texts += history.error if history else ""
         if len(texts) <= MAX_STATUS_TEXT_LENGTH and texts.isprintable():
             return self
         return msgspec.structs.replace(
@@ -83,12 +109,14 @@ class TaskStatus(Model, frozen=True):
             error=sanitize_text(self.error),
             not_ready_reason=sanitize_text(self.not_ready_reason),
             hidden_files=sanitize_text(self.hidden_files),
+            local_restarts=history and msgspec.structs.replace(history, error=sanitize_text(history.error)),
         )
 
     @property
     def size_bytes(self) -> int:
         """The approximate size in memory and in a message."""
-        return _ROW_BYTES + len(self.message) + len(self.error) + len(self.not_ready_reason)
+        history_bytes = _ROW_BYTES + len(self.local_restarts.error) if self.local_restarts else 0
+        return _ROW_BYTES + len(self.message) + len(self.error) + len(self.not_ready_reason) + history_bytes
 
 
 def sanitize_text(text: str) -> str:
@@ -121,7 +149,8 @@ class Task(Model, frozen=True):
 
     `total_restarts`, `crash_times` and `oom_times` are the history of the replica in this version (feature level 8).
     The orchestrator copies them from the task's predecessor, and the dispatcher appends the leader's time of each
-    failure. See `swarmpy.model.failures`.
+    failure. See `swarmpy.model.failures`. When the node reports `local_restarts`, the dispatcher adds them to this
+    history and to the restart fields, so that the row looks like that of a replacement (feature level 11).
     """
 
     id: str
@@ -167,6 +196,7 @@ class Task(Model, frozen=True):
     accepts_data: bool = False
     http_status: int = 0
     previous_http_status: int = 0
+    local_restarts: LocalRestarts | None = None
 
     @property
     def status(self) -> TaskStatus:
@@ -191,6 +221,7 @@ class Task(Model, frozen=True):
             half_initialized=self.half_initialized,
             http_status=self.http_status,
             previous_http_status=self.previous_http_status,
+            local_restarts=self.local_restarts,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -216,6 +247,29 @@ class Task(Model, frozen=True):
             half_initialized=status.half_initialized,
             http_status=status.http_status,
             previous_http_status=status.previous_http_status,
+            local_restarts=status.local_restarts,
+        )
+
+    @property
+    def previous_run(self) -> Self | None:
+        """The run before the last restart in place, as the row of a task that has exited and was replaced."""
+        if (last := self.local_restarts) is None:
+            return None
+        ended = TaskStatus(
+            state=last.state,
+            at=last.exited_at,
+            error=last.error,
+            exit_code=last.exit_code,
+            ready_since=last.ready_since,
+            reason=last.reason,
+            has_listened=self.has_listened,
+        )
+        return msgspec.structs.replace(
+            self.with_status(ended),
+            desired_state=TaskState.SHUTDOWN,
+            desired_reason="",
+            restarts=max(0, last.restarts - 1),
+            attempts=max(0, last.attempts - 1),
         )
 
     @property

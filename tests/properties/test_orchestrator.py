@@ -10,9 +10,9 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from swarmpy.manager.orchestrator.restart import MAX_BACKOFF_S, backoff_s
 from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.model.restart import MAX_BACKOFF_S, backoff_s
 from swarmpy.model.spec import RestartPolicy, TaskSpec, UpdateConfig
 from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task

@@ -23,10 +23,10 @@ from scripts.trial.load.records import Operation
 from swarmpy.daemon.child import FAILED_RETRY_DELAY_S
 from swarmpy.manager.alerts.replicas import STARTUP_GRACE_S
 from swarmpy.manager.dispatcher.heartbeats import MAX_MISSED_AFTER_FAILOVER
-from swarmpy.manager.orchestrator.restart import MAX_BACKOFF_S
 from swarmpy.manager.raft.config import RaftCoreConfig
 from swarmpy.manager.raft.settings import RaftThreadConfig
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.restart import MAX_BACKOFF_S
 from swarmpy.rpc.dial import PING_S
 from swarmpy.worker.session.session import RETRY_CAP_S
 

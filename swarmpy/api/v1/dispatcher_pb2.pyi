@@ -871,6 +871,7 @@ class AssignedTask(_message.Message):
     REPORTS_IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
     FIRST_START_S_FIELD_NUMBER: _builtins.int
     ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
+    RESTART_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -907,6 +908,10 @@ class AssignedTask(_message.Message):
     def required_copies(self) -> _containers.MessageMap[_builtins.str, Global___VolumeCopy]:
         """by volume name: the data without which the task must not start"""
 
+    @_builtins.property
+    def restart(self) -> Global___LocalRestartPolicy:
+        """unset if the node must not restart the task in place"""
+
     def __init__(
         self,
         *,
@@ -927,14 +932,49 @@ class AssignedTask(_message.Message):
         reports_image_volumes: _builtins.bool = ...,
         first_start_s: _builtins.float = ...,
         accepts_data: _builtins.bool = ...,
+        restart: Global___LocalRestartPolicy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["port_history", b"port_history"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AssignedTask: _TypeAlias = AssignedTask  # noqa: Y015
+
+@_typing.final
+class LocalRestartPolicy(_message.Message):
+    """The restart policy for a node without managers, and the counters that the task has inherited."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    POLICY_FIELD_NUMBER: _builtins.int
+    MAY_RUN_ONCE_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_SINCE_FIELD_NUMBER: _builtins.int
+    may_run_once: _builtins.bool
+    restarts: _builtins.int
+    attempts: _builtins.int
+    attempts_since: _builtins.float
+    @_builtins.property
+    def policy(self) -> _types_pb2.RestartPolicy: ...
+    def __init__(
+        self,
+        *,
+        policy: _types_pb2.RestartPolicy | None = ...,
+        may_run_once: _builtins.bool = ...,
+        restarts: _builtins.int = ...,
+        attempts: _builtins.int = ...,
+        attempts_since: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts", b"attempts", "attempts_since", b"attempts_since", "may_run_once", b"may_run_once", "policy", b"policy", "restarts", b"restarts"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocalRestartPolicy: _TypeAlias = LocalRestartPolicy  # noqa: Y015
 
 @_typing.final
 class EndpointsBatch(_message.Message):

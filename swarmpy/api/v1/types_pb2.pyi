@@ -3198,6 +3198,69 @@ class ServiceVersion(_message.Message):
 Global___ServiceVersion: _TypeAlias = ServiceVersion  # noqa: Y015
 
 @_typing.final
+class LocalRestarts(_message.Message):
+    """The restarts in place that a task's node has made without managers. The fields from `state` on are of the last exit."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COUNT_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_SINCE_FIELD_NUMBER: _builtins.int
+    CRASH_TIMES_FIELD_NUMBER: _builtins.int
+    OOM_TIMES_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    EXITED_AT_FIELD_NUMBER: _builtins.int
+    READY_SINCE_FIELD_NUMBER: _builtins.int
+    EXIT_CODE_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    restarts: _builtins.int
+    attempts: _builtins.int
+    attempts_since: _builtins.float
+    state: Global___TaskState.ValueType
+    exited_at: _builtins.float
+    ready_since: _builtins.float
+    exit_code: _builtins.int
+    error: _builtins.str
+    reason: _builtins.str
+    @_builtins.property
+    def crash_times(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
+    def oom_times(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    def __init__(
+        self,
+        *,
+        count: _builtins.int = ...,
+        restarts: _builtins.int = ...,
+        attempts: _builtins.int = ...,
+        attempts_since: _builtins.float = ...,
+        crash_times: _abc.Iterable[_builtins.float] | None = ...,
+        oom_times: _abc.Iterable[_builtins.float] | None = ...,
+        state: Global___TaskState.ValueType | None = ...,
+        exited_at: _builtins.float = ...,
+        ready_since: _builtins.float = ...,
+        exit_code: _builtins.int | None = ...,
+        error: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "_state", b"_state", "exit_code", b"exit_code", "state", b"state"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "_state", b"_state", "attempts", b"attempts", "attempts_since", b"attempts_since", "count", b"count", "crash_times", b"crash_times", "error", b"error", "exit_code", b"exit_code", "exited_at", b"exited_at", "oom_times", b"oom_times", "ready_since", b"ready_since", "reason", b"reason", "restarts", b"restarts", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
+    _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
+    _WhichOneofReturnType__state: _TypeAlias = _typing.Literal["state"]  # noqa: Y015
+    _WhichOneofArgType__state: _TypeAlias = _typing.Literal["_state", b"_state"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__exit_code) -> _WhichOneofReturnType__exit_code | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__state) -> _WhichOneofReturnType__state | None: ...
+
+Global___LocalRestarts: _TypeAlias = LocalRestarts  # noqa: Y015
+
+@_typing.final
 class TaskStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3221,6 +3284,7 @@ class TaskStatus(_message.Message):
     HALF_INITIALIZED_FIELD_NUMBER: _builtins.int
     HTTP_STATUS_FIELD_NUMBER: _builtins.int
     PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
+    LOCAL_RESTARTS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -3246,6 +3310,8 @@ class TaskStatus(_message.Message):
     def image_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def half_initialized(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def local_restarts(self) -> Global___LocalRestarts: ...
     def __init__(
         self,
         *,
@@ -3269,10 +3335,11 @@ class TaskStatus(_message.Message):
         half_initialized: _abc.Iterable[_builtins.str] | None = ...,
         http_status: _builtins.int = ...,
         previous_http_status: _builtins.int = ...,
+        local_restarts: Global___LocalRestarts | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "local_restarts", b"local_restarts", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -3327,6 +3394,7 @@ class Task(_message.Message):
     ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
     HTTP_STATUS_FIELD_NUMBER: _builtins.int
     PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
+    LOCAL_RESTARTS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -3377,6 +3445,8 @@ class Task(_message.Message):
     def oom_times(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
     @_builtins.property
     def half_initialized(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def local_restarts(self) -> Global___LocalRestarts: ...
     def __init__(
         self,
         *,
@@ -3423,10 +3493,11 @@ class Task(_message.Message):
         accepts_data: _builtins.bool = ...,
         http_status: _builtins.int = ...,
         previous_http_status: _builtins.int = ...,
+        local_restarts: Global___LocalRestarts | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "iteration", b"iteration", "local_restarts", b"local_restarts", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.orchestrator.restart import plan_restart
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.failures import MAX_FAILURE_TIMES, count_restarts, record_status
+from swarmpy.model.restart import plan_restart
 from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import ModeKind, TaskState
 from swarmpy.model.task import TaskStatus

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.manager.orchestrator.restart import (
+from swarmpy.model.restart import (
     RestartDecision,
     exited_on_its_own,
     plan_restart,
