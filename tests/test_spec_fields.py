@@ -54,7 +54,7 @@ COMMAND_LINES = (
     "--update-canary 10% shop",
     """
     --mount src=db,dst=/db --backup-schedule @hourly --backup-keep forever --backup-dump save --backup-restore load
-    --backup-target main --backup-max-pause 1s db
+    --backup-target main --backup-max-pause 1s --at-most-one db
     """,
     """
     --replicas-min 2 --replicas-max 9 --scale-on cpu=70%,requests=50 --scale-on connections=5 --scale-down-after 1m
@@ -114,7 +114,9 @@ services:
   db:
     image: db
     volumes: ["db:/db"]
-    x-swarmpy: {backup: {schedule: "@hourly", keep: 7d, dump: save, restore: [load], target: main, max_pause: 1s}}
+    x-swarmpy:
+      at_most_one: true
+      backup: {schedule: "@hourly", keep: 7d, dump: save, restore: [load], target: main, max_pause: 1s}
   backup:
     command: backup
     deploy: {mode: replicated-job, replicas: 4}

@@ -16,6 +16,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, TaskState
 from swarmpy.model.task import Task
+from swarmpy.model.task_waits import TaskWait, find_waits
 from swarmpy.model.wishes import explain_placement_mismatch
 
 MAX_AFFECTED_SERVICES: Final = 500
@@ -27,6 +28,22 @@ def services_on(view: StoreView, node: Node) -> list[Service]:
     """Return the services with a task that the node has not reported as stopped, whether or not it was replaced."""
     ids = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.occupies_node}
     return [service for one in ids if (service := view.get(SERVICES, one)) and not is_helper(service.name)]
+
+
+def waits_of(view: StoreView, service: Service, now: float) -> list[TaskWait]:
+    """Return the tasks of a service that wait for a node that is down."""
+
+    def has_data(task: Task) -> bool:
+        return any(claim.node_id == task.node_id for claim in placement_affinity(view, task).binding)
+
+    tasks = view.find(TASKS, "service_id", service.id)
+    return list(find_waits(service, tasks, lambda node_id: view.get(NODES, node_id), now, has_data))
+
+
+def waits_on(view: StoreView, node: Node, now: float) -> list[TaskWait]:
+    """Return the tasks that wait for a node, by name."""
+    waits = (wait for service in services_on(view, node) for wait in waits_of(view, service, now))
+    return sorted((wait for wait in waits if wait.node.id == node.id), key=lambda wait: wait.task_name)
 
 
 def with_services(issue: ClusterIssue, services: Collection[Service]) -> ClusterIssue:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import InvalidSpecError, SwarmError, precondition
+from swarmpy.manager.api.absences import check_no_only_copy_may_run, set_absence
 from swarmpy.manager.api.containers import delete_node_attachments
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.preconditions import check_version
@@ -25,7 +26,7 @@ from swarmpy.manager.volumes.data_moves import node_warnings, replica_data
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
-from swarmpy.model.node import DrainImpact, Node, NodeSpec, with_spec
+from swarmpy.model.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.model.validate import validate_node_spec
@@ -98,13 +99,19 @@ class NodesApi:
 
         return await self._store.update(change, request_id=request_id)
 
+    async def set_absence(self, ref: str, absence: NodeAbsence, request_id: str) -> Sequence[str]:
+        """Change why a node counts as down; see `absences.set_absence`."""
+        now_s = self._clock.now()
+        return await self._store.update(lambda tx: set_absence(tx, ref, absence, now_s), request_id=request_id)
+
     async def remove(self, ref: str, request_id: str, *, force: bool) -> str:
         """Take a node out of the cluster: its certificate is refused from now on. Returns its id.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION for a manager; unless forced, for a node that is not DOWN or has the only
-                copy of a replica's data.
+            SwarmError: FAILED_PRECONDITION for a manager; unless forced, for a node that is not DOWN, has the only
+                copy of a replica's data, or may still run a task with `at_most_one`.
         """
+        now_s = self._clock.now()
 
         def change(tx: Transaction) -> str:
             node = find_node(tx, ref)
@@ -118,6 +125,7 @@ class NodesApi:
                 )
             if not force:
                 _check_no_data_is_abandoned(tx, node)
+                check_no_only_copy_may_run(tx, node, now_s)
             tx.delete(NODES, node.id)
             delete_node_attachments(tx, node.id, MAX_CHANGES - 1)
             return node.id

@@ -33,6 +33,11 @@ def check_undo_has_effect(view: StoreView, service: Service, spec: ServiceSpec, 
     advice = f"choose a version from `swarmpy service history {service.name}` and give it with --to"
     if spec == service.spec:
         raise precondition(f"service {service.name} already has {description}: {advice}")
+    if spec.at_most_one != service.spec.at_most_one:
+        raise precondition(
+            f"service {service.name} differs from {description} only in at-most-one, which a rollback keeps: turn it "
+            f"off with `swarmpy service update --at-most-one=false`, or {advice}"
+        )
     if spec.routes == service.spec.routes:
         raise precondition(
             f"service {service.name} differs from {description} only in its backups, which a rollback keeps: turn them "

@@ -243,6 +243,8 @@ def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | No
     if spec == service.spec:
         return "it already has its earlier spec"
     if keep_restrictions(service.spec, spec) == service.spec:
+        if spec.at_most_one != service.spec.at_most_one:
+            return "it only got at-most-one, which a rollback keeps; turn it off with `--at-most-one=false`"
         if spec.routes == service.spec.routes:
             return "it only got backups, which a rollback keeps; turn them off with `--backup-schedule none`"
         return "only restrictions of its routes changed, which a rollback keeps; deploy the earlier Compose file"

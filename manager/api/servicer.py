@@ -51,7 +51,7 @@ from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import NodeSpec
+from swarmpy.model.node import NodeAbsence, NodeSpec
 from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision
 from swarmpy.model.spec import ServiceSpec
@@ -189,6 +189,11 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         node_id = await self._nodes.remove(request.ref, checked_request_id(request), force=request.force)
         return pb.RemoveNodeResponse(node_id=node_id)
 
+    async def SetNodeAbsence(self, request: pb.SetNodeAbsenceRequest, context: Any) -> pb.SetNodeAbsenceResponse:
+        absence = from_proto(request.absence, NodeAbsence)
+        effects = await self._nodes.set_absence(request.ref, absence, checked_request_id(request))
+        return pb.SetNodeAbsenceResponse(effects=effects)
+
     async def GetNodeImpact(self, request: pb.GetNodeImpactRequest, context: Any) -> pb.GetNodeImpactResponse:
         spec = from_proto(request.spec, NodeSpec) if request.HasField("spec") else None
         return pb.GetNodeImpactResponse(warnings=self._nodes.impact(request.ref, spec))
@@ -292,6 +297,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             request.deploy_id,
             take_routes=request.take_routes,
             source=_source(request),
+            keep_at_most_one=not request.knows_at_most_one,
         )
         return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 

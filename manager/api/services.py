@@ -108,12 +108,14 @@ class ServicesApi:
         *,
         take_routes: bool = False,
         source: SourceRevision | None = None,
+        keep_at_most_one: bool = False,
     ) -> tuple[Service, list[str]]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
 
         Args:
             version: the service version that the change is based on.
             auth, deploy_id, take_routes, source: see `WriteOptions`.
+            keep_at_most_one: the client is too old to send that field back.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.
@@ -133,9 +135,12 @@ class ServicesApi:
                 restored = restore_spec(tx, service, previous, now_s, auth=auth)
                 amend_deploy_record(tx, service, restored.spec)
                 return restored
+            wanted = spec
+            if keep_at_most_one and service.spec.at_most_one:
+                validate(wanted := msgspec.structs.replace(spec, at_most_one=True))
             options = WriteOptions(auth, deploy_id, take_routes, source)
-            unsaved = unsaved_update_warnings(tx, service, spec)
-            updated, warnings[:] = update_service(tx, service, spec, options, now_s)
+            unsaved = unsaved_update_warnings(tx, service, wanted)
+            updated, warnings[:] = update_service(tx, service, wanted, options, now_s)
             warnings.extend(unsaved)
             return updated
 

@@ -33,6 +33,16 @@ def retry_reboot(view: StoreView, node: Node) -> Remedy:
     return Remedy(("node", "reboot", "--yes", node_ref(view, node)), f"retry the reboot of node {node.name}")
 
 
+def replace_tasks(view: StoreView, nodes: Iterable[Node]) -> Remedy:
+    command = ("node", "replace-tasks", *(node_ref(view, node) for node in nodes))
+    return Remedy(command, "replace the tasks now, without waiting for the network")
+
+
+def confirm_off(view: StoreView, node: Node) -> Remedy:
+    description = f"confirm that node {node.name} is off; if it is not, two copies run"
+    return Remedy(("node", "confirm-off", node_ref(view, node)), description)
+
+
 def proceed(service: str) -> Remedy:
     return Remedy(("service", "proceed", service), "stop members although others are missing, which can cost a quorum")
 

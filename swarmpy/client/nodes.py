@@ -11,7 +11,8 @@ from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NodeFilter
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import DrainImpact, Node, NodeSpec
+from swarmpy.model.absence import node_absence
+from swarmpy.model.node import AbsenceCause, DrainImpact, Node, NodeAbsence, NodeSpec
 from swarmpy.rpc.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
@@ -120,7 +121,29 @@ class Nodes:
         request = pb.CancelRebootsRequest(request_id=self._call.request_id())
         return tuple((await self._call(self._stub.CancelReboots, request, timeout_s)).node_ids)
 
+    async def replace_tasks(self, node: Node, *, timeout_s: float | None = None) -> Sequence[str]:
+        """Stop waiting for the network to a node that fell silent with most workers. Return what follows for its tasks.
+
+        Jobs, services with `at_most_one`, and replicas with data on the node keep waiting. `node` is as last read.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if the node is not down, or has been back since it was read.
+        """
+        return await self._set_absence(node, AbsenceCause.SILENT, timeout_s)
+
+    async def confirm_off(self, node: Node, *, timeout_s: float | None = None) -> Sequence[str]:
+        """Like `replace_tasks`, but also for jobs and services with `at_most_one`. They run twice if the node is on."""
+        return await self._set_absence(node, AbsenceCause.OFF, timeout_s)
+
+    async def _set_absence(self, node: Node, cause: AbsenceCause, timeout_s: float | None) -> Sequence[str]:
+        request = pb.SetNodeAbsenceRequest(request_id=self._call.request_id(), ref=node.id)
+        fill(request.absence, NodeAbsence(since=(node_absence(node) or NodeAbsence()).since, cause=cause))
+        return tuple((await self._call(self._stub.SetNodeAbsence, request, timeout_s)).effects)
+
     async def remove(self, ref: str, *, force: bool = False, timeout_s: float | None = None) -> str:
-        """Remove a node that is down and has no replica's only data (any, with `force`), and return its id."""
+        """Remove a node that is down, and return its id. `force` removes any worker.
+
+        Without it, the node must not have a replica's only data, or a task with `at_most_one` that may still run.
+        """
         request = pb.RemoveNodeRequest(request_id=self._call.request_id(), ref=ref, force=force)
         return (await self._call(self._stub.RemoveNode, request, timeout_s)).node_id

@@ -117,6 +117,7 @@ class Services:
             version=service.version,
             deploy_id=deploy_id,
             take_routes=take_routes,
+            knows_at_most_one=True,
         )
         fill(request.spec, spec)
         if auth is not None:

@@ -90,6 +90,7 @@ def _parse_unadjusted(body: JsonObject) -> ServiceSpec:
         release=parse_release_document(body.get_object("Release")),
         autoscaling=parse_autoscaling_document(body.get_object("Autoscaling")),
         backup=parse_backup_document(body.get_object("Backup")),
+        at_most_one=body.get_bool("AtMostOne"),
     )
 
 

@@ -1,7 +1,7 @@
-"""What protects a service's data, namely its backups and the volume affinity `require`, and the ways to lose it.
+"""What protects a service's data (backups, the volume affinity `require`, `at_most_one`), and the ways to lose it.
 
 Backups are often turned on by a command, and not in the stack's file or in the version that a rollback restores. Both
-therefore keep them. Every other change that weakens the protection gets a warning.
+therefore keep them, and a rollback keeps `at_most_one`. Every other change that weakens the protection gets a warning.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from swarmpy.model.mounts import backed_up_mounts, local_mounts
 from swarmpy.model.schedule import next_run_after
 from swarmpy.model.spec import Schedule, ServiceSpec
 from swarmpy.model.states import UpdateOrder, VolumeAffinity
+from swarmpy.model.validate.at_most_one import check_at_most_one
 from swarmpy.model.validate.backup import check_backup
 
 
@@ -24,6 +25,15 @@ def keep_backups(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
         return restored
     kept = replace(restored, backup=present.backup)
     return restored if any(check_backup(kept)) else kept
+
+
+def keep_at_most_one(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
+    """Return a spec with `at_most_one` if either spec has it, unless the restored settings ask for a second task.
+
+    Those include the replica count, which a rollback may have taken from the present spec.
+    """
+    kept = replace(restored, at_most_one=present.at_most_one or restored.at_most_one)
+    return replace(restored, at_most_one=False) if kept.release.has_canary or any(check_at_most_one(kept)) else kept
 
 
 def backup_interval_s(policy: BackupPolicy) -> float:
@@ -40,6 +50,8 @@ def protection_warnings(before: ServiceSpec | None, spec: ServiceSpec) -> list[s
 
 
 def _losses(before: ServiceSpec, spec: ServiceSpec) -> Iterator[str]:
+    if before.at_most_one and not spec.at_most_one:
+        yield "it is no longer limited to at most one task, so two copies can run at once: see --at-most-one"
     old, new = before.backup, spec.backup
     if old is not None and new is None:
         yield "its backups are turned off; the existing ones stay, and --backup-schedule turns them on again"

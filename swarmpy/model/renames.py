@@ -59,6 +59,13 @@ def twin_volume(old: ServiceSpec, new: ServiceSpec) -> str:
     return next((mount.source for mount in volumes if is_taken_over(mount, old, new, is_same_file=False)), "")
 
 
+def may_be_second_copy(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return whether a new service looks like another name for one that may run at most one task."""
+    if not old.at_most_one or not has_same_image(old, new):
+        return False
+    return new.at_most_one or _has_same_command(old, new)
+
+
 def has_same_settings(one: ServiceSpec, other: ServiceSpec) -> bool:
     """Return whether two services have the same image, command and environment. Secrets are named after a stack."""
     has_same_environment = set(one.task.container.env) == set(other.task.container.env)

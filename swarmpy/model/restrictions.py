@@ -1,4 +1,4 @@
-"""The restrictions of routes and the backups, which no abort or rollback lifts, and what else an undo changes."""
+"""What no abort or rollback lifts (restrictions of routes, backups, `at_most_one`), and what else an undo changes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.model.protection import keep_backups, protection_warnings
+from swarmpy.model.protection import keep_at_most_one, keep_backups, protection_warnings
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.spec import PortSpec, ServiceSpec
 from swarmpy.model.states import enum_name
@@ -36,12 +36,12 @@ RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
 
 
 def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return the spec to restore, changed so that it keeps any backups and serves no request that is refused now.
+    """Return the spec to restore, changed so that it stays protected and serves no request that is refused now.
 
     Routes are compared by the requests that they get, not by address. If `/admin` has a password and the restored spec
     has only `/`, dropping that route would open `/admin`, so it stays.
     """
-    restored = keep_backups(present, restored)
+    restored = keep_at_most_one(present, keep_backups(present, restored))
     if present.routes == restored.routes:
         return restored
     now, then = _by_host(present.routes), _by_host(restored.routes)
@@ -61,6 +61,8 @@ def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
     restored = keep_restrictions(present, earlier)
     if restored.backup != earlier.backup:
         yield "the service keeps its backups: turn them off with `swarmpy service update --backup-schedule none`"
+    if restored.at_most_one and not earlier.at_most_one:
+        yield "the service still runs at most one task: turn that off with `swarmpy service update --at-most-one=false`"
     yield from protection_warnings(present, restored)
     if kept := sorted(route.address for route in set(restored.routes) - set(earlier.routes)):
         yield f"{_listed('route', kept)} kept its restrictions: lift them with `swarmpy service update --route-add`"

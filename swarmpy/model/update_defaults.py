@@ -37,7 +37,7 @@ def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
     if "update.failure_action" in omitted:  # but see `safe_update_policy`
         update = replace(update, failure_action=FailureAction.ROLLBACK)
     # A service without clients may be a scheduler, which must not run twice.
-    if _is_stateless(spec) and _has_entry_point(spec) and not _occupies_node_ports(spec):
+    if _is_stateless(spec) and _has_entry_point(spec) and not (spec.at_most_one or _occupies_node_ports(spec)):
         if "update.order" in omitted:
             update = replace(update, order=UpdateOrder.START_FIRST)
         if "rollback.order" in omitted:  # a service that must not overlap in an update must not in a rollback either

@@ -130,7 +130,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "GetUnlockKey": Policy(Runs.READ, Role.ADMIN, "manage the cluster's keys", audit=Audit.CALL),
         "RotateRoot RotateUnlockKey": Policy(Runs.LEADER, Role.ADMIN, "manage the cluster's keys"),
         "GetNodeImpact GetDrainImpact": Policy(Runs.READ, Role.ADMIN, "change nodes"),
-        "UpdateNode RemoveNode": Policy(Runs.LEADER, Role.ADMIN, "change nodes"),
+        "UpdateNode RemoveNode SetNodeAbsence": Policy(Runs.LEADER, Role.ADMIN, "change nodes"),
         "GetRebootImpact": Policy(Runs.READ, Role.ADMIN, "reboot nodes"),
         "RebootNodes CancelReboots": Policy(Runs.LEADER, Role.ADMIN, "reboot nodes"),
         "GetMeshImpact": Policy(Runs.READ, Role.ADMIN, "convert the swarm to the mesh"),

@@ -98,6 +98,8 @@ def _failover(service: Service, stack: Sequence[Service], nodes: Collection[Node
     shared = () if group is None else group.volumes
     writers = [one for one in members if _writes_to(one.spec, shared)]
     holders = [one for one in members if _waits(one) or (one in writers and not _may_leave(one.spec))]
+    if not holders and spec.at_most_one:
+        return "fails over only once its node is known to be off (at_most_one)"
     if not holders:
         without = bool(writers or local_mounts(spec.task))
         return "fails over without its local data (or set volume_affinity: require)" if without else "fails over"

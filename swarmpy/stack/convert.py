@@ -259,7 +259,7 @@ def _convert_service(
     path = f"services.{name}"
     node = expand_shorthands(node, path, diagnostics)
     keys = node.mapping
-    deploy = child_mapping(keys, "deploy")
+    deploy, extension = child_mapping(keys, "deploy"), child_mapping(keys, "x-swarmpy")
     source_keys: dict[str, str] = {}
     ports = parse_ports(keys, path, source_keys, diagnostics)
     labels = diagnostics.read(deploy, "labels", f"{path}.deploy", values.labels) or {}
@@ -281,11 +281,12 @@ def _convert_service(
             child_mapping(deploy, "rollback_config"), f"{path}.deploy.rollback_config", diagnostics
         ),
         endpoint=replace_fields(EndpointSpec(ports=ports), mode=mode),
-        routes=parse_routes(child_mapping(keys, "x-swarmpy"), path, context.data["secrets"], diagnostics),
+        routes=parse_routes(extension, path, context.data["secrets"], diagnostics),
         release=parse_release(keys, path, source_keys, diagnostics),
         autoscaling=parse_autoscaling(keys, path, diagnostics),
         backup=parse_backup(keys, path, diagnostics),
         omitted=omitted_settings(keys),
+        at_most_one=bool(diagnostics.read(extension, "at_most_one", f"{path}.x-swarmpy", values.boolean)),
     )
     spec = force_stop_first(spec, deploy, f"{path}.deploy", diagnostics)
     _check_spec(spec, node, path, source_keys, diagnostics)

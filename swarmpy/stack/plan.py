@@ -15,7 +15,7 @@ from swarmpy.model.endpoints import published_ports_conflict
 from swarmpy.model.job import has_failed
 from swarmpy.model.release_progress import awaited_action
 from swarmpy.model.release_status import ReleaseAction
-from swarmpy.model.renames import contested_mounts, has_same_image, is_taken_over
+from swarmpy.model.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
 from swarmpy.model.retries import has_given_up
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.run_once import RESTART_ADVICE, find_stopped_task
@@ -110,6 +110,8 @@ def must_not_overlap(pruned: Service, spec: ServiceSpec, *, is_new: bool) -> boo
 
     That holds if the spec takes its data, or looks like a new name for a service whose own versions never overlap.
     """
+    if is_new and may_be_second_copy(pruned.spec, spec):
+        return True
     is_renamed = (
         is_new and has_same_image(pruned.spec, spec) and not (spec.mode.kind.is_job or pruned.spec.mode.kind.is_job)
     )

@@ -26,7 +26,7 @@ def check_renames(
     prune: bool,
     has_safe_defaults: bool,
 ) -> Iterator[StackDiagnostic]:
-    """Yield an error or a warning for each new service that would write beside its predecessor, or lack its data.
+    """Yield an error or a warning for each new service that would run beside its predecessor, or lack its data.
 
     Args:
         chosen: the services to deploy.
@@ -41,6 +41,9 @@ def check_renames(
     }
     for service in (one for one in chosen if one.spec.name not in deployed_names):
         for old in leftovers:
+            if not prune and renames.may_be_second_copy(old, service.spec):
+                found = locate(service, [Problem("task.container.image", _second_copy(old))])
+                yield from (replace(diagnostic, is_remark=not is_same_file) for diagnostic in found)
             for mount in () if prune else renames.contested_mounts(old, service.spec):
                 is_rename = renames.is_taken_over(mount, old, service.spec, is_same_file=is_same_file)
                 if is_rename or mount.type is MountType.VOLUME:
@@ -60,6 +63,14 @@ def _replaced_volumes(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
                 yield mount
         elif there in renames.stack_volumes(new):
             yield mount
+
+
+def _second_copy(old: ServiceSpec) -> str:
+    return (
+        f"service {old.name} has the same image and may run at most one task, but stays deployed although the file no "
+        "longer has it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep "
+        "both in the file"
+    )
 
 
 def _two_writers(old: ServiceSpec, mount: Mount) -> str:

@@ -15,6 +15,7 @@ from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.audit import OK, AuditRecord, AuditTarget
+from swarmpy.model.node import AbsenceCause, Node
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import enum_name
@@ -90,7 +91,9 @@ def _target(change: RowChange[Any]) -> AuditTarget:
 
 
 def _update_action(before: Any, after: Any) -> str:
-    """Return `update`, or a new instruction for a release, such as `promote`, which the changed keys would not show."""
+    """Return `update`, or an instruction that the changed keys would not show, such as `promote` or `confirm-off`."""
+    if isinstance(after, Node) and after.absence is not None and after.absence != before.absence:
+        return "confirm-off" if after.absence.cause is AbsenceCause.OFF else "replace-tasks"
     is_instruction = isinstance(after, Service) and after.release_request != before.release_request
     return enum_name(after.release_request.action) if is_instruction else "update"
 

@@ -997,6 +997,56 @@ class RemoveNodeResponse(_message.Message):
 Global___RemoveNodeResponse: _TypeAlias = RemoveNodeResponse  # noqa: Y015
 
 @_typing.final
+class SetNodeAbsenceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REF_FIELD_NUMBER: _builtins.int
+    ABSENCE_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    ref: _builtins.str
+    @_builtins.property
+    def absence(self) -> _types_pb2.NodeAbsence:
+        """the cause "off" or "silent", and `since` as the caller has read it"""
+
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        ref: _builtins.str = ...,
+        absence: _types_pb2.NodeAbsence | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["absence", b"absence"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absence", b"absence", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetNodeAbsenceRequest: _TypeAlias = SetNodeAbsenceRequest  # noqa: Y015
+
+@_typing.final
+class SetNodeAbsenceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EFFECTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """what follows for each task that was waiting for the node"""
+
+    def __init__(
+        self,
+        *,
+        effects: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["effects", b"effects"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetNodeAbsenceResponse: _TypeAlias = SetNodeAbsenceResponse  # noqa: Y015
+
+@_typing.final
 class CreateServiceRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1704,6 +1754,7 @@ class UpdateServiceRequest(_message.Message):
     TAKE_ROUTES_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     IN_DEPLOY_FIELD_NUMBER: _builtins.int
+    KNOWS_AT_MOST_ONE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
     version: _builtins.int
@@ -1715,6 +1766,8 @@ class UpdateServiceRequest(_message.Message):
     """as in CreateServiceRequest"""
     in_deploy: _builtins.str
     """as in CreateServiceRequest"""
+    knows_at_most_one: _builtins.bool
+    """if false, the spec cannot turn `at_most_one` off: older clients drop the field"""
     @_builtins.property
     def spec(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1738,10 +1791,11 @@ class UpdateServiceRequest(_message.Message):
         take_routes: _builtins.bool = ...,
         source: _types_pb2.SourceRevision | None = ...,
         in_deploy: _builtins.str = ...,
+        knows_at_most_one: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "knows_at_most_one", b"knows_at_most_one", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

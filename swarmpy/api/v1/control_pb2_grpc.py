@@ -105,6 +105,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.FromString,
                 _registered_method=True)
+        self.SetNodeAbsence = channel.unary_unary(
+                '/swarmpy.api.v1.Control/SetNodeAbsence',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNodeAbsenceRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNodeAbsenceResponse.FromString,
+                _registered_method=True)
         self.GetNodeImpact = channel.unary_unary(
                 '/swarmpy.api.v1.Control/GetNodeImpact',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactRequest.SerializeToString,
@@ -413,6 +418,13 @@ class ControlServicer:
 
     def RemoveNode(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetNodeAbsence(self, request, context):
+        """Changes why a node counts as down, which ends the wait of some of its tasks.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -775,6 +787,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveNode,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.SerializeToString,
+            ),
+            'SetNodeAbsence': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetNodeAbsence,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNodeAbsenceRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNodeAbsenceResponse.SerializeToString,
             ),
             'GetNodeImpact': grpc.unary_unary_rpc_method_handler(
                     servicer.GetNodeImpact,
@@ -1375,6 +1392,33 @@ class Control:
             '/swarmpy.api.v1.Control/RemoveNode',
             swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetNodeAbsence(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/SetNodeAbsence',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.SetNodeAbsenceRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.SetNodeAbsenceResponse.FromString,
             options,
             channel_credentials,
             insecure,

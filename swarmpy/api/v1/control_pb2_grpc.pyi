@@ -53,6 +53,8 @@ class ControlStub:
     GetNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetNodeRequest, _control_pb2.GetNodeResponse]
     UpdateNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]
+    SetNodeAbsence: _grpc.UnaryUnaryMultiCallable[_control_pb2.SetNodeAbsenceRequest, _control_pb2.SetNodeAbsenceResponse]
+    """Changes why a node counts as down, which ends the wait of some of its tasks."""
     GetNodeImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetNodeImpactRequest, _control_pb2.GetNodeImpactResponse]
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     GetRebootImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]
@@ -141,6 +143,8 @@ class ControlAsyncStub(ControlStub):
     GetNode: _aio.UnaryUnaryMultiCallable[_control_pb2.GetNodeRequest, _control_pb2.GetNodeResponse]  # type: ignore[assignment]
     UpdateNode: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]  # type: ignore[assignment]
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]  # type: ignore[assignment]
+    SetNodeAbsence: _aio.UnaryUnaryMultiCallable[_control_pb2.SetNodeAbsenceRequest, _control_pb2.SetNodeAbsenceResponse]  # type: ignore[assignment]
+    """Changes why a node counts as down, which ends the wait of some of its tasks."""
     GetNodeImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetNodeImpactRequest, _control_pb2.GetNodeImpactResponse]  # type: ignore[assignment]
     """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     GetRebootImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetRebootImpactRequest, _control_pb2.GetNodeImpactResponse]  # type: ignore[assignment]
@@ -310,6 +314,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RemoveNodeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RemoveNodeResponse, _abc.Awaitable[_control_pb2.RemoveNodeResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def SetNodeAbsence(
+        self,
+        request: _control_pb2.SetNodeAbsenceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.SetNodeAbsenceResponse, _abc.Awaitable[_control_pb2.SetNodeAbsenceResponse]]:
+        """Changes why a node counts as down, which ends the wait of some of its tasks."""
 
     @_abc_1.abstractmethod
     def GetNodeImpact(

@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.cli.batch import apply_to_each, collect_each_async
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
+from swarmpy.cli.node.absences import confirm_off, replace_tasks
 from swarmpy.cli.node.drain import drain
 from swarmpy.cli.node.hosts import add, uninstall, warn_of_two_managers
 from swarmpy.cli.node.ping import ping
@@ -54,7 +55,7 @@ def node() -> None:
     """Manage swarm nodes."""
 
 
-for _command in (add, drain, ping, reboot, stats, uninstall):
+for _command in (add, confirm_off, drain, ping, reboot, replace_tasks, stats, uninstall):
     node.add_command(_command)
 
 
@@ -202,7 +203,12 @@ def demote(session: Session, refs: Sequence[str]) -> None:
 
 
 @node.command()
-@click.option("-f", "--force", is_flag=True, help="Remove a node even if it is not down, or has the only copy of data.")
+@click.option(
+    "-f",
+    "--force",
+    is_flag=True,
+    help="Remove a node even if it is not down, has the only copy of data, or may run a task with --at-most-one.",
+)
 @click.argument("refs", metavar="NODE...", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, refs: Sequence[str], force: bool) -> int:

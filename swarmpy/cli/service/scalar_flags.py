@@ -81,6 +81,11 @@ def _rollout_flags(kind: str) -> tuple[Flag, ...]:
 
 
 SCALAR_FLAGS: Final = (
+    Flag(
+        "at-most-one",
+        "",
+        "Never run two tasks at once, even while the task's node is unreachable; disable with --at-most-one=false",
+    ),
     Flag("drain-timeout", "DURATION", "Maximum time to drain the connections of a stopping task (default: 5s)"),
     Flag(
         "endpoint-mode",
@@ -146,6 +151,7 @@ def apply_scalar_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
         rollback=_apply_rollout_flags(spec.rollback, flags, "rollback"),
         omitted=spec.omitted and _without_given(spec.omitted, flags),
         endpoint=_replace_given(spec.endpoint, mode=flags.choice("endpoint-mode", EndpointMode)),
+        at_most_one=flags.optional_bool("at-most-one"),
     )
 
 

@@ -12,6 +12,7 @@ from swarmpy.model.network import PREDEFINED
 from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import EndpointMode, MountType
+from swarmpy.model.validate.at_most_one import second_task_problem
 from swarmpy.model.validate.checks import check_duration, check_no_nul
 
 MAX_CANARY_TASKS: Final = 1_000_000
@@ -67,6 +68,8 @@ def _check_hook(path: str, hook: UpdateHook) -> Iterator[Problem]:
 def _check_canary(spec: ServiceSpec) -> Iterator[Problem]:
     """Reject services whose old and new tasks cannot run side by side behind the load balancer."""
     path = "release.canary_tasks" if spec.release.canary_tasks else "release.canary_ratio"
+    if spec.at_most_one:
+        yield second_task_problem(path, "a canary runs beside the old task", "remove the canary")
     if port := next((port for port in spec.endpoint.ports if port.mode is PublishMode.HOST), None):
         yield Problem(
             path,

@@ -12,6 +12,7 @@ from swarmpy.model.placeholders import HOSTNAME_STEPS, NAMES, UnknownPlaceholder
 from swarmpy.model.schedule import load_timezone, next_run_after
 from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, ModeKind, UpdateOrder, enum_name
+from swarmpy.model.validate.at_most_one import check_at_most_one
 from swarmpy.model.validate.autoscaling import check_autoscaling
 from swarmpy.model.validate.backup import check_backup
 from swarmpy.model.validate.checks import check_at_least, check_duration, check_labels
@@ -48,6 +49,7 @@ def _check_spec(spec: ServiceSpec) -> Iterator[Problem]:
     yield from check_release(spec)
     yield from check_autoscaling(spec, MAX_REPLICAS)
     yield from check_backup(spec)
+    yield from check_at_most_one(spec)
     yield from check_process_host_ports(spec.task, spec.endpoint.ports)
 
 

@@ -29,6 +29,7 @@ _EXEMPTIONS = {
         "Adoptions": "SetAdoption",
         "NodeAdoptions": "InspectProject PullImage SaveImage TakeOver",
     },
+    "test_silent_nodes.py has scenarios for it": {"Control": "SetNodeAbsence"},
     "the model has no jobs; test_node_data.py runs commands during moves and outages": {"Control": "RunCommand"},
     "the simulation has no rebalancer, which moves only tasks without data": {"Control": "RebalanceService"},
     "the model's deployed stack has no backups; test_updates.py has scenarios, with killed leaders": {

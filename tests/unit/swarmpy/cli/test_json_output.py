@@ -30,7 +30,7 @@ REPORT_NOTHING = {
     "dashboard": "publish serve",
     "image": "build import prune pull push rm save tag",
     "network": "connect create disconnect prune rm",
-    "node": "add demote drain promote rm uninstall update",
+    "node": "add confirm-off demote drain promote replace-tasks rm uninstall update",
     "operation": "cancel",
     "route": "renew",
     "secret": "create rm rotate",

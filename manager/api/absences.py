@@ -1,0 +1,69 @@
+"""An admin's word on a node that is down: that its tasks need not wait for the network, or that it is off."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.errors import invalid, precondition
+from swarmpy.manager.alerts.outages import waits_on
+from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.api.service_checks import check_feature_level
+from swarmpy.manager.policy import remedies
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model import features
+from swarmpy.model.absence import TaskFate, node_absence
+from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
+
+MAX_EFFECTS: Final = 50
+_OVERRIDDEN: Final = {
+    AbsenceCause.SILENT: (AbsenceCause.NETWORK,),
+    AbsenceCause.OFF: (AbsenceCause.NETWORK, AbsenceCause.SILENT),
+}
+"""The causes that an admin may set, each with those that it replaces. A node that is known to be off stays so."""
+
+
+def set_absence(tx: Transaction, ref: str, requested: NodeAbsence, now_s: float) -> list[str]:
+    """Change the cause of a node's absence, and return what follows for each task that was waiting for the node.
+
+    Args:
+        requested: the new cause, and the start of the absence that the admin has seen.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION if the node is not down, or has been back since the admin saw it.
+    """
+    if requested.cause not in _OVERRIDDEN:
+        raise invalid(f"only the managers can set the cause {requested.cause}: use {' or '.join(_OVERRIDDEN)}")
+    node = find_node(tx, ref)
+    check_feature_level(tx, "commands for nodes that are down", features.NODE_ABSENCES)
+    if (absence := node_absence(node)) is None:
+        raise precondition(
+            f"node {node.name} is not down, so no task waits for it: to move its tasks, use `swarmpy node drain`"
+        )
+    if absence.since != requested.since:
+        raise precondition(f"node {node.name} was back in the meantime, and is down again: check it, and try again")
+    before = waits_on(tx, node, now_s)
+    if absence.cause in _OVERRIDDEN[requested.cause]:
+        node = tx.update(NODES, replace(node, absence=requested))
+    after = {wait.task.id: wait for wait in waits_on(tx, node, now_s)}
+    effects = [
+        f"{wait.task_name} still {after[wait.task.id].describe(now_s)}"
+        if wait.task.id in after
+        else f"{wait.task_name} no longer waits for node {node.name}"
+        for wait in before
+    ]
+    hidden = len(effects) - MAX_EFFECTS
+    return effects if hidden <= 0 else [*effects[:MAX_EFFECTS], f"and {hidden} more: see `swarmpy node ps`"]
+
+
+def check_no_only_copy_may_run(view: StoreView, node: Node, now_s: float) -> None:
+    """Refuse to remove a node that may still run a task with `at_most_one`, since that task would be replaced."""
+    for wait in waits_on(view, node, now_s):
+        if wait.ruling.fate is TaskFate.AWAITS_CONFIRMATION:
+            raise precondition(
+                f"node {node.name} may still run {wait.task_name}, of which there must be at most one: make sure that "
+                f"the machine is off and run {remedies.confirm_off(view, node).quoted} first, or use --force"
+            )

@@ -1,0 +1,3 @@
+services:
+  beat:
+    x-swarmpy: {at_most_one: false}

@@ -1,0 +1,3 @@
+services:
+  beat:
+    deploy: {replicas: 2}
