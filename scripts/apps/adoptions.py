@@ -25,7 +25,7 @@ from scripts.apps.shell import ExitError
 from scripts.apps.verdict import Verdict
 from scripts.bench.dockers import DockerDaemon, DockerError
 from scripts.cluster import ROOT
-from scripts.trial.production import CommandError
+from scripts.trial.deployment import CommandError
 from swarmpy.worker.volume.mount_syscalls import mount
 
 STEPS: Final = ("Getting the image", "Copying ", "Stopping the Compose", "Copying the last", "Creating service")

@@ -13,7 +13,7 @@ from scripts.apps.engines import Container, Engine
 from scripts.apps.probes import Endpoint, key_name, keys_in
 from scripts.apps.projects import Project
 from scripts.bench.dockers import DockerError
-from scripts.trial.production import CommandError
+from scripts.trial.deployment import CommandError
 
 _LIST_RETRIES: Final = 3
 Checks = dict[str, str]

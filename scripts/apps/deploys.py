@@ -22,7 +22,7 @@ from scripts.apps.shell import ExitError
 from scripts.apps.verdict import Verdict
 from scripts.bench.dockers import DockerError
 from scripts.cluster import ROOT
-from scripts.trial.production import CommandError
+from scripts.trial.deployment import CommandError
 
 _MAX_FIRST_DEPLOYS: Final = 6
 _POLL_INTERVAL_S: Final = 2.0

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from scripts.apps.shell import Shell
-from scripts.trial.production import CommandError
+from scripts.trial.deployment import CommandError
 
 _TIMEOUT_S: Final = 30.0
 _PASSWORD: Final = "secret"

@@ -14,7 +14,7 @@ from scripts.apps.events import FIRST_DEPLOY, START_OVER, Event
 from scripts.apps.projects import Project
 from scripts.apps.verdict import COMMAND, REPORTED, SERVES, Difference, Results, needs_issue
 from scripts.bench.dockers import DockerError
-from scripts.trial.production import CommandError
+from scripts.trial.deployment import CommandError
 
 _MAX_COMMANDS: Final = 6
 _POLL_INTERVAL_S: Final = 3.0

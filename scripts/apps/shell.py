@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from scripts.cluster import NodeLocation
-from scripts.trial.production import COMMAND_TIMEOUT_S, CommandError
+from scripts.trial.deployment import COMMAND_TIMEOUT_S, CommandError
 
 
 class ExitError(CommandError):

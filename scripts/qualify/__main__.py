@@ -31,8 +31,8 @@ from scripts.qualify.soak import soak
 from scripts.qualify.upgrade import upgrade
 from scripts.trial import images
 from scripts.trial.__main__ import EXIT_INTERRUPTED, require_programs
+from scripts.trial.deployment import TrialError
 from scripts.trial.events import EVENTS
-from scripts.trial.production import TrialError
 from scripts.trial.runner import run_events, running_production
 from swarmpy.errors import SwarmError
 from swarmpy.provision.archive import ReleaseArchive

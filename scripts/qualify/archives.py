@@ -15,7 +15,7 @@ from typing import Final
 
 from scripts.cluster import ROOT
 from scripts.cluster.release import RELEASES, export_sources, python_for
-from scripts.trial.production import TrialError
+from scripts.trial.deployment import TrialError
 from swarmpy.provision.archive import ReleaseArchive, read_archive
 from swarmpy.provision.assembly.assembler import PACKAGE
 from swarmpy.provision.assembly.contents import own_files

@@ -16,8 +16,9 @@ from scripts.cluster.sandbox import NO_DOCKER_HUB
 from scripts.qualify.hosts import InstalledHosts
 from scripts.qualify.report import Outcome
 from scripts.trial import accounting
+from scripts.trial.deployment import COMMAND_TIMEOUT_S, TrialError
 from scripts.trial.events import reinitialize_replicas
-from scripts.trial.production import COMMAND_TIMEOUT_S, SHOP_HOST, Production, TrialError
+from scripts.trial.production import SHOP_HOST, Production
 from swarmpy.provision.archive import ReleaseArchive
 from tests.support.images import busybox_image
 from tests.support.pages import Command, commands

@@ -7,8 +7,9 @@ from pathlib import Path
 
 from scripts.qualify.hosts import InstalledHosts
 from scripts.qualify.report import Outcome, events_outcome
+from scripts.trial.deployment import TrialError
 from scripts.trial.events import Event
-from scripts.trial.production import Production, TrialError
+from scripts.trial.production import Production
 from scripts.trial.runner import run_events
 from swarmpy.model import features
 from swarmpy.provision.archive import ReleaseArchive

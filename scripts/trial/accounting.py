@@ -182,7 +182,11 @@ def violations(result: Result) -> list[str]:
 def table(results: Iterable[Result]) -> str:
     """Format results as a Markdown table."""
     header = ("Event", "Web: failed", "Web: outage", "Patroni: failed", "Patroni: outage", "Lost writes")
-    rows = [(*header, "After the backup", "Empty starts", "Hang", "Steady GETs"), *map(_cells, results)]
+    return markdown_table([(*header, "After the backup", "Empty starts", "Hang", "Steady GETs"), *map(_cells, results)])
+
+
+def markdown_table(rows: Sequence[Sequence[str]]) -> str:
+    """Format rows as a table with aligned columns. The first row is the header."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows]
     lines.insert(1, f"|{'|'.join('-' * (width + 2) for width in widths)}|")

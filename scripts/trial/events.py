@@ -18,8 +18,9 @@ from typing import Final
 from scripts.cluster import Node, until
 from scripts.trial import images
 from scripts.trial.accounting import WRITING_CLIENTS, AfterBackup, Loss, Period
+from scripts.trial.deployment import TrialError
 from scripts.trial.manager_replacement import replace_manager
-from scripts.trial.production import RECOVERY_TIMEOUT_S, Production, TrialError
+from scripts.trial.production import RECOVERY_TIMEOUT_S, Production
 from swarmpy.errors import SwarmError
 from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.node import Node as NodeRow

@@ -1,4 +1,4 @@
-"""Three simulated hosts, each a manager with its own network namespace, disk and power switch."""
+"""Simulated hosts, each with its own network namespace, disk and power switch."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import asyncio
 import contextlib
 import os
 import shutil
+import subprocess
 import sys
 import uuid
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -36,10 +37,11 @@ def new_boot_id(root: Path, node: Node) -> None:
 class Hosts(Cluster):
     """The trial's cluster. Use it with `async with`, inside `isolated_run`."""
 
-    def __init__(self, *, mesh: bool = False, sources: Path = ROOT) -> None:
+    def __init__(self, *, managers: int = 3, workers: int = 0, mesh: bool = False, sources: Path = ROOT) -> None:
         self._namespaces = Namespaces()
         super().__init__(
-            managers=3,
+            managers=managers,
+            workers=workers,
             spec=ClusterSpec(mesh=MeshSpec() if mesh else None),
             network=self._namespaces,
             options=(*STOP_TASKS, "--containerd", ""),
@@ -99,13 +101,17 @@ class Hosts(Cluster):
         self._namespaces.plug_in(self._number(node))
 
     @contextlib.contextmanager
-    def cut_link(self, one: Node, other: Node) -> Iterator[None]:
-        """Drop the traffic between two hosts. Both still reach the third."""
-        self._namespaces.cut(self._number(one), self._number(other))
+    def cut_links(self, links: Iterable[tuple[Node, Node]]) -> Iterator[None]:
+        """Drop the packets between each pair of hosts, with nftables on the switch. Cuts may overlap."""
+        table = f"bridge cut_{uuid.uuid4().hex}"
+        pairs = ", ".join(f"{a.address} . {b.address}, {b.address} . {a.address}" for a, b in links)
+        chain = f"type filter hook forward priority 0; ip saddr . ip daddr {{ {pairs} }} drop;"
+        nft = ("nsenter", f"--net={self._namespaces.switch}", "nft")
+        subprocess.run([*nft, f"table {table} {{ chain forward {{ {chain} }}; }}"], check=True)
         try:
             yield
         finally:
-            self._namespaces.restore(self._number(one), self._number(other))
+            subprocess.run([*nft, f"delete table {table}"], check=True)
 
     async def power_off(self, *nodes: Node) -> None:
         """Cut the power of hosts, which lose what they have not synced to their disks.

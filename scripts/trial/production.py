@@ -5,20 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import secrets
-import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
-from types import MappingProxyType
 from typing import Final
 
-from scripts.cluster import ROOT, Node, until
+from scripts.cluster import ROOT, until
 from scripts.cluster.command_line import Output
 from scripts.trial import accounting, images
 from scripts.trial.accounting import AfterBackup
+from scripts.trial.deployment import Deployment, TrialError
 from scripts.trial.empty_starts import MESSAGES, find_empty_starts
 from scripts.trial.hosts import Hosts
 from scripts.trial.load import records
@@ -26,24 +23,14 @@ from scripts.trial.load.web import upload_content
 from swarmpy.errors import SwarmError
 from swarmpy.model.backup_target import TargetAccess
 from swarmpy.model.states import NodeState, UpdateState
-from swarmpy.model.task import Task
 
 SHOP_HOST: Final = "shop.internal"
-COMMAND_TIMEOUT_S: Final = 300.0
 RECOVERY_TIMEOUT_S: Final = 180.0
 _STEADY_S: Final = 5.0
 _REPLICAS: Final = {"shop_web": 3, "shop_worker": 1, "shop_db": 1, "shop_redis": 1, "pg_etcd": 3, "pg_patroni": 3}
 
 
-class TrialError(Exception):
-    """A command failed, or the production is not in the state that it should be in."""
-
-
-class CommandError(TrialError):
-    """A command has reported a failure."""
-
-
-class Production:
+class Production(Deployment):
     """Deploys, inspects and operates the stacks, with the commands that their owner would use.
 
     The hosts have roles, which `deploy` assigns: `data_host` has the shop's database and Redis; `control_host` runs the
@@ -51,78 +38,20 @@ class Production:
     """
 
     def __init__(self, hosts: Hosts, bucket: TargetAccess, output: Path, *, slowdown: float = 1.0) -> None:
-        """
-        Args:
-            output: receives the clients' records, a transcript of the commands, and the logs.
-            slowdown: divides the rate of the clients' requests.
-        """
-        self.hosts, self.bucket = hosts, bucket
+        super().__init__(hosts, output, slowdown=slowdown)
+        self.bucket = bucket
         self.after_backups: list[AfterBackup] = []
         self._empty_starts: set[str] = set()
         self.data_host, self.control_host, self.spare_host = hosts.nodes
         self.release = images.FIRST_RELEASE
-        self.output = output
         self.shop_overrides: tuple[Path, ...] = ()
         """Stack files that are merged into the shop's."""
-        self.transcript = output / "transcript.txt"
-        self._slowdown = slowdown
-        self._operations: list[records.Operation] = []
-        self._reader = records.LineReader()
-        self._records = output / "records"
         self._uploads = hosts.root / "uploads"
 
     # Commands.
 
-    def note(self, text: str) -> None:
-        """Add to the transcript."""
-        with self.transcript.open("a") as transcript:
-            transcript.write(f"{time.strftime('%T')} {text.rstrip()}\n")
-
-    async def cli(
-        self,
-        *args: str,
-        on: Node | None = None,
-        check: bool = True,
-        stdin: str = "",
-        environ: Mapping[str, str] = MappingProxyType({}),
-        quiet: bool = False,
-    ) -> Output:
-        """Run a swarmpy command on a host, by default the control host. `quiet` omits it from the transcript."""
-        node = on or self.control_host
-        return await self._run(node, ("swarmpy", *args), check=check, stdin=stdin, environ=environ, quiet=quiet)
-
     async def run_script(self, script: Path) -> None:
         await self._run(self.control_host, (str(script),), check=True, stdin="", environ={}, quiet=False)
-
-    async def _run(
-        self, node: Node, command: tuple[str, ...], *, check: bool, stdin: str, environ: Mapping[str, str], quiet: bool
-    ) -> Output:
-        shown = " ".join(command)
-        if not quiet:
-            self.note(f"[{node.name}]# {shown}")
-        path = f"{self.hosts.programs(node)}:{node.environ['PATH']}"
-        process = await asyncio.create_subprocess_exec(
-            *node.location.nsenter,
-            *command,
-            env={**node.environ, "SWARMPY_STATE_DIR": str(node.state_dir), "PATH": path, **environ},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-        )
-        try:
-            out, err = await asyncio.wait_for(process.communicate(stdin.encode()), COMMAND_TIMEOUT_S)
-        except TimeoutError:
-            raise TrialError(f"`{shown}` did not return within {COMMAND_TIMEOUT_S:g} s") from None
-        finally:
-            if process.returncode is None:
-                process.kill()
-            status = await process.wait()
-        done = Output(status, out.decode(errors="replace"), err.decode(errors="replace"))
-        if not quiet:
-            self.note(f"`{shown[:50]}` exited with {status}\n{done.out}{done.err}")
-        if check and status:
-            raise CommandError(f"`{shown}` failed: {done.err.strip()[-500:]}")
-        return done
 
     async def exec(self, service: str, *command: str) -> str:
         return (await self.cli("service", "exec", service, "--", *command, quiet=True)).out
@@ -140,9 +69,8 @@ class Production:
         """Follow the README of the examples."""
         await self.import_images()
         await self.open_bucket("backup", "target", "add", "--recovery-key-file=-", "main")
-        for directory in (self._uploads, self._records):
-            directory.mkdir()
-            directory.chmod(0o777)
+        self._uploads.mkdir()
+        self._uploads.chmod(0o777)
         login = f"shop_a:{secrets.token_hex()}"
         values = {"shop_db_first_login": login, "shop_db_login": login}
         for name in ("shop_django_key", "pg_superuser_password", "pg_replication_password"):
@@ -196,46 +124,14 @@ class Production:
             f"--env={records.SLOWDOWN_VARIABLE}={self._slowdown}",
             *("--workdir=/", images.BASE, "python3", "-m", "scripts.trial.load.overlay", "/records"),
         )
-        async with self._visitors("scripts.trial.load.web", *self.hosts.nodes):
+        async with self._visitors("scripts.trial.load.web", SHOP_HOST, *self.hosts.nodes):
             yield
 
     def steady_load(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Run a visitor that sends up to 20 GETs a second through the control host."""
-        return self._visitors("scripts.trial.load.steady", self.control_host)
-
-    @contextlib.asynccontextmanager
-    async def _visitors(self, module: str, *hosts: Node) -> AsyncIterator[None]:
-        ca_file = self.hosts.root / "ca.pem"
-        ca_file.write_text((await self.cli("route", "ca", quiet=True)).out)
-        visitors = await asyncio.create_subprocess_exec(
-            *self.hosts.visitors.nsenter,
-            *(sys.executable, "-m", module, str(self._records), SHOP_HOST, str(ca_file)),
-            *(node.address for node in hosts),
-            cwd=ROOT,
-            env={**os.environ, records.SLOWDOWN_VARIABLE: str(self._slowdown)},
-        )
-        try:
-            yield
-        finally:
-            if visitors.returncode is None:
-                visitors.kill()
-            await visitors.wait()
+        return self._visitors("scripts.trial.load.steady", SHOP_HOST, self.control_host)
 
     # State.
-
-    def operations(self) -> list[records.Operation]:
-        for path in self._records.glob("*.jsonl"):
-            self._operations += (records.Operation(**json.loads(line)) for line in self._reader.new_lines(path))
-        return self._operations.copy()
-
-    async def ready_tasks(self, service: str) -> list[Task]:
-        client = self.control_host.client
-        service_id = (await client.services.get(service)).service.id
-        return [task for task in await client.tasks.list() if task.service_id == service_id and task.is_endpoint]
-
-    async def host_of(self, task: Task) -> Node:
-        name = (await self.control_host.client.nodes.get(task.node_id)).description.hostname
-        return next(node for node in self.hosts.nodes if node.name == name)
 
     async def running_images(self, service: str) -> set[str]:
         listed = await self.cli("service", "ps", "--filter=desired-state=running", "--format={{.Image}}", service)
@@ -324,8 +220,7 @@ class Production:
 
     async def save_logs(self) -> None:
         """Copy the hosts' logs, and whatever the swarm can report about its services."""
-        for node in self.hosts.nodes:
-            (self.output / f"{node.name}.log").write_text(node.log())
+        self.copy_host_logs()
         await self.cli("service", "ps", "--no-trunc", *_REPLICAS, check=False)
         await self.cli("alert", "issues", check=False)
         for service in _REPLICAS:

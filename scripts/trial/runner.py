@@ -11,9 +11,10 @@ from typing import Final
 from scripts.cluster import Node
 from scripts.trial import accounting
 from scripts.trial.accounting import Period, Result
+from scripts.trial.deployment import TrialError
 from scripts.trial.events import Event
 from scripts.trial.hosts import Hosts
-from scripts.trial.production import Production, TrialError
+from scripts.trial.production import Production
 from swarmpy.errors import SwarmError
 from tests.support.backup_servers import s3_server
 

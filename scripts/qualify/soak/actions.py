@@ -8,21 +8,30 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
+import math
+import random
 import secrets
+import signal
 from collections.abc import AsyncIterator
 from typing import Final
 
 from scripts.cluster import Node, until
 from scripts.cluster.command_line import Output
+from scripts.cluster.processes import send_signal
 from scripts.qualify.soak.periods import ACME_HOST
 from scripts.qualify.soak.plan import HOSTS, Action, Step
 from scripts.trial import images
+from scripts.trial.containers import running_programs
+from scripts.trial.deployment import COMMAND_TIMEOUT_S, CommandError, TrialError
 from scripts.trial.events import host_of_shop_data
-from scripts.trial.production import COMMAND_TIMEOUT_S, SHOP_HOST, CommandError, Production, TrialError
+from scripts.trial.production import SHOP_HOST, Production
 from swarmpy.client.call import DEFAULT_TIMEOUT_S
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.model.spec import ServiceSpec
+
+_KILL_INTERVAL_S: Final = 10.0
 
 # Operations.
 
@@ -198,8 +207,33 @@ async def partition(production: Production, step: Step) -> None:
 async def partial_partition(production: Production, step: Step) -> None:
     """Cut the link between a host and the next."""
     hosts = production.hosts
-    with hosts.cut_link(hosts[step.host], hosts[(step.host + 1) % HOSTS]):
+    with hosts.cut_links([(hosts[step.host], hosts[(step.host + 1) % HOSTS])]):
         await asyncio.sleep(step.duration_s)
+
+
+async def total_partition(production: Production, step: Step) -> None:
+    """Cut all links between the hosts. The visitors still reach each."""
+    with production.hosts.cut_links(itertools.combinations(production.hosts.nodes, 2)):
+        await asyncio.sleep(step.duration_s)
+
+
+async def crash_without_quorum(production: Production, step: Step) -> None:
+    """Cut all links, and halfway through kill one of a host's containers, which its node must restart by itself."""
+    with production.hosts.cut_links(itertools.combinations(production.hosts.nodes, 2)):
+        await asyncio.sleep(step.duration_s / 2)
+        if programs := sorted(each for each in running_programs(production.hosts[step.host]) if each.service != "load"):
+            program = random.Random(step.duration_s).choice(programs)
+            production.note(f"killing {program}")
+            send_signal([program.pid], signal.SIGKILL)
+        await asyncio.sleep(step.duration_s / 2)
+
+
+async def manager_kills(production: Production, step: Step) -> None:
+    """Kill a host's manager process every 10 s, whether or not it is the leader."""
+    for _ in range(math.ceil(step.duration_s / _KILL_INTERVAL_S)):
+        if pid := production.hosts[step.host].pids().get("manager"):
+            send_signal([pid], signal.SIGKILL)
+        await asyncio.sleep(_KILL_INTERVAL_S)
 
 
 async def full_disk(production: Production, step: Step) -> None:
@@ -235,6 +269,9 @@ ACTIONS: Final = (
     Action("power-cut", power_cut, cards=3, is_fault=True, restarts_host=True),
     Action("partition", partition, cards=2, is_fault=True),
     Action("partial-partition", partial_partition, is_fault=True),
+    Action("total-partition", total_partition, is_fault=True),
+    Action("crash-without-quorum", crash_without_quorum, is_fault=True),
+    Action("manager-kills", manager_kills, is_fault=True, restarts_host=True),
     Action("full-disk", full_disk, cards=2, is_fault=True),
     Action("stalled-disk", stalled_disk, cards=2, is_fault=True),
 )

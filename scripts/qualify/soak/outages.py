@@ -45,7 +45,7 @@ class Bound:
         recovery_s: from the repair until the host's tasks serve again.
         rerouting_s: after the fault and after the repair, for clients that do not need the host. None if they are not
             protected from it, because its tasks still seem alive.
-        hosts: how many hosts it hits, from the step's own on.
+        hosts: how many hosts' tasks it hits, from the step's own on.
     """
 
     recovery_s: float
@@ -56,6 +56,9 @@ class Bound:
 BOUNDS: Final = {
     "partition": Bound(RECONNECT_S, (NODE_DOWN_S, RECONNECT_S)),
     "partial-partition": Bound(RECONNECT_S, (NODE_DOWN_S, RECONNECT_S), hosts=2),
+    "total-partition": Bound(RECONNECT_S, None, hosts=HOSTS),
+    "crash-without-quorum": Bound(RECONNECT_S + STARTUP_GRACE_S, None, hosts=HOSTS),
+    "manager-kills": Bound(0.0, (0.0, 0.0), hosts=0),
     "power-cut": Bound(RECONNECT_S + STARTUP_GRACE_S, (NODE_DOWN_S, RECONNECT_S)),
     "full-disk": Bound(FAILED_RETRY_DELAY_S + MAX_BACKOFF_S + STARTUP_GRACE_S, (0.0, 0.0)),
     "stalled-disk": Bound(RECONNECT_S + MAX_BACKOFF_S + STARTUP_GRACE_S, None),

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import shutil
 import socket
 import ssl
 import subprocess
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,6 +18,7 @@ from cryptography import x509
 from scripts.cluster import Node
 from scripts.qualify.soak.periods import ACME_HOST
 from scripts.qualify.soak.verdict import Gauge
+from scripts.trial.containers import cgroup_leaders
 from scripts.trial.hosts import Hosts
 from swarmpy.linux import proc
 from swarmpy.security import identity
@@ -40,19 +39,10 @@ def volume_writers(hosts: Hosts) -> list[tuple[str, str]]:
     found = [
         (volume.decode(), f"{cgroup.name}@{node.name}", pid)
         for node in hosts.nodes
-        for cgroup, pid in _containers(node)
+        for cgroup, pid in cgroup_leaders(node)
         for volume in _WRITABLE_VOLUME.findall(proc.read(pid, "mountinfo"))
     ]
     return [(volume, container) for volume, container, pid in found if proc.read(pid, "mountinfo")]
-
-
-def _containers(node: Node) -> Iterator[tuple[Path, int]]:
-    """Yield the cgroup and the first process of each container, from one of the cgroup hierarchies."""
-    for top in sorted(node.cgroups(), key=lambda path: "memory" not in path.parts)[:1]:
-        for directory, _, _ in os.walk(top):  # unlike rglob, it skips the directories that vanish
-            with contextlib.suppress(OSError):  # the container has ended
-                if pids := Path(directory, "cgroup.procs").read_text().split():
-                    yield Path(directory), int(pids[0])
 
 
 def resources(hosts: Hosts) -> dict[Gauge, int]:

@@ -18,9 +18,10 @@ from scripts.qualify.soak.result import Check, SoakResult, Violation
 from scripts.qualify.soak.verdict import RECOVERY_S, Gauge, Symptom
 from scripts.trial import accounting
 from scripts.trial.accounting import Period
+from scripts.trial.deployment import CommandError, TrialError
 from scripts.trial.events import expect_release, host_of_shop_data
 from scripts.trial.load.records import LineReader
-from scripts.trial.production import CommandError, Production, TrialError
+from scripts.trial.production import Production
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.errors import SwarmError
 

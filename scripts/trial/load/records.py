@@ -21,22 +21,29 @@ SLOWDOWN_VARIABLE: Final = "LOAD_SLOWDOWN"
 
 @dataclass(frozen=True)
 class Operation:
-    """One request. Times are Unix times. A write stores `key`, and was acknowledged if `error` is empty."""
+    """One request. Times are Unix times. A write stores `key`, and was acknowledged if `error` is empty.
+
+    `task_id` is the task that responded, if the response names it.
+    """
 
     client: str
     key: str
     start_s: float
     end_s: float
     error: str = ""
+    task_id: str = ""
 
 
 @dataclass(frozen=True)
 class LoadClient:
-    """A client with one request in flight at a time. `send` takes a unique key, and raises if the request fails."""
+    """A client with one request in flight at a time.
+
+    `send` takes a unique key, and raises if the request fails. It may return the id of the task that responded.
+    """
 
     name: str
     interval_s: float
-    send: Callable[[str], None]
+    send: Callable[[str], str | None]
 
 
 def run(clients: Sequence[LoadClient], directory: Path) -> None:
@@ -51,12 +58,12 @@ def _repeat(client: LoadClient, path: Path) -> None:
     interval_s = client.interval_s * float(os.environ.get(SLOWDOWN_VARIABLE, "1"))
     with path.open("ab", buffering=0) as records:
         while True:
-            key, start_s, error = uuid.uuid4().hex, time.time(), ""
+            key, start_s, error, task_id = uuid.uuid4().hex, time.time(), "", ""
             try:
-                client.send(key)
+                task_id = client.send(key) or ""
             except Exception as failure:  # noqa: BLE001 - every failure is a result
                 error = f"{type(failure).__name__}: {' '.join(str(failure).split())}"
-            operation = Operation(client.name, key, start_s, time.time(), error)
+            operation = Operation(client.name, key, start_s, time.time(), error, task_id)
             records.write(json.dumps(asdict(operation)).encode() + b"\n")
             time.sleep(max(0.0, start_s + interval_s - time.time()))
 

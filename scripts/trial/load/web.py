@@ -35,6 +35,10 @@ class Visitor:
     def view_page(self, key: str) -> None:
         self._request("GET", "/")
 
+    def read_task_id(self, key: str) -> str:
+        """Return the page of a service that responds with its task's id."""
+        return self._request("GET", "/").decode().strip()
+
     def order(self, key: str) -> None:
         self._request("POST", f"/orders/{key}")
 

@@ -31,7 +31,7 @@ def test_a_third_of_the_steps_start_during_another(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_short_soak_has_every_action(seed):
-    assert {step.action for steps in rounds(seed, 21) for step in steps} == set(ACTIONS)
+    assert {step.action for steps in rounds(seed, 23) for step in steps} == set(ACTIONS)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
