@@ -395,6 +395,7 @@ class Manager:
                 random_bytes=self._random_bytes,
                 throttle=throttle,
                 is_silent=self._dispatcher.is_silent,
+                is_failing_requests=self._stats.is_failing_requests,
             ),
             "members": MembershipReconciler(store, self._raft, clock, self._members_lock),
             "auxiliary": self._create_auxiliary_loops(self._scheduler),
