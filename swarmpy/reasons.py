@@ -77,6 +77,7 @@ class Reason(enum.StrEnum):
     MAX_REPLICAS = "max_replicas"
     AFFINITY = "affinity"
     ANTI_AFFINITY = "anti_affinity"
+    WAITING_FOR_OTHER_COPY = "waiting_for_other_copy"
     WAITING_FOR_VOLUME = "waiting_for_volume"
     NO_FREE_ADDRESS = "no_free_address"
     ALLOCATION_FAILED = "allocation_failed"

@@ -237,6 +237,7 @@ PURE: Final = (
     "manager/scheduler/data_locality.py",
     "manager/scheduler/nodes.py",
     "manager/scheduler/filters.py",
+    "manager/scheduler/only_copy.py",
     "manager/scheduler/placement.py",
     "manager/stats/history.py",
     "manager/stats/overload.py",

@@ -38,7 +38,7 @@ from swarmpy.manager.policy.history import (
 )
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target, storable_spec, with_cluster_defaults
-from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.volumes.image_volumes import adopt_legacy_volumes
@@ -122,6 +122,9 @@ def update_service(
 def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: float) -> None:
     """Delete a service with its helpers and its history, which stops its tasks."""
     tx.delete(SERVICES, service.id)
+    if service.spec.at_most_one:  # a later service of this name must be able to wait for them
+        for task in [task for task in tx.find(TASKS, "service_id", service.id) if task.occupies_node]:
+            tx.update(TASKS, msgspec.structs.replace(task, at_most_one=True))
     for helper in [one for one in tx.all(SERVICES) if helped_name(one.name) == service.name]:
         tx.delete(SERVICES, helper.id)
     for entry in earlier_versions(tx, service.id):

@@ -9,9 +9,10 @@ import msgspec
 
 from swarmpy.clock import Clock
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.absence import awaits_confirmation
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 
@@ -37,8 +38,7 @@ class OrphanedTaskScanner:
             now_s = self._clock.now()
             view = self._store.view()
             gone = [n for n in view.all(NODES) if n.state is NodeState.DOWN and n.updated_at < now_s - ORPHAN_AFTER_S]
-            # wanted tasks may still be running
-            lost = [t.id for n in gone for t in _unstopped_tasks(view, n.id) if not t.is_wanted]
+            lost = [task.id for node in gone for task in _unstopped_tasks(view, node.id) if _is_given_up(view, task)]
             left = self._tasks_on_removed_nodes(view)
             for task_ids, message in ((lost, "its node has been down for a day"), (left, "its node was removed")):
                 await self._store.update_each(task_ids, partial(_mark_orphaned, now_s, message))
@@ -51,6 +51,12 @@ class OrphanedTaskScanner:
         tasks = {node_id: _unstopped_tasks(view, node_id) for node_id in self.removed}
         self.removed = {node_id for node_id, node_tasks in tasks.items() if node_tasks}
         return [task.id for node_tasks in tasks.values() for task in node_tasks if not task.is_wanted]
+
+
+def _is_given_up(view: StoreView, task: Task) -> bool:
+    """Return whether nothing waits any longer for a task whose node has been down for a day."""
+    service, node = view.get(SERVICES, task.service_id), view.get(NODES, task.node_id)
+    return not task.is_wanted and not awaits_confirmation(None if service is None else service.spec, task, node)
 
 
 def _unstopped_tasks(view: StoreView, node_id: str) -> list[Task]:

@@ -11,6 +11,7 @@ from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.absence import rule_on_task
 from swarmpy.model.hook import HookRun, HookState, hook_job_name
 from swarmpy.model.job import Run
 from swarmpy.model.release import UpdateHook
@@ -18,7 +19,7 @@ from swarmpy.model.release_progress import release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
-from swarmpy.model.states import NodeState, RunState, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.model.states import RunState, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.units import format_duration
 
@@ -34,15 +35,16 @@ def is_due(service: Service) -> bool:
     return has_hook and release_stage(service) is ReleaseStage.HOOK and service.hook_state is HookState.PENDING
 
 
-def can_start(view: StoreView, service: Service) -> bool:
+def can_start(view: StoreView, service: Service, now_s: float) -> bool:
     """Return whether to start the hook now. It waits for the previous one, so that two migrations never overlap."""
     if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
         return False
     if requested_action(service) in (ReleaseAction.PAUSE, ReleaseAction.ABORT):  # the orchestrator has yet to act
         return False
-    earlier = view.find(TASKS, "service_id", service.hook_run.job_id) if service.hook_run is not None else ()
-    nodes = (view.get(NODES, task.node_id) for task in earlier if task.occupies_node)
-    return all(node is None or node.state is NodeState.DOWN for node in nodes)
+    if service.hook_run is None or (job := view.get(SERVICES, service.hook_run.job_id)) is None:
+        return True
+    earlier = (task for task in view.find(TASKS, "service_id", job.id) if task.occupies_node)
+    return all(rule_on_task(job.spec, task, view.get(NODES, task.node_id), now_s).is_given_up for task in earlier)
 
 
 def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:
@@ -118,7 +120,7 @@ def ended_run(
     elif job.runs[-1].state is RunState.COMPLETE:
         return replace(ended, state=HookState.SUCCEEDED)
     elif not job.runs[-1].is_active:
-        problem = f"failed: {_describe_failure(task) if task is not None else job.runs[-1].message}"
+        problem = f"failed: {_describe_failure(task, job.runs[-1])}"
     elif may_time_out and now_s >= run.started_at + run.timeout_s and not (task is not None and task.exit_code == 0):
         obstacle = (task.pending_reason or task.not_ready_reason or task.error) if task is not None else ""
         problem = f"did not finish within {format_duration(run.timeout_s)}{obstacle and ': '}{obstacle}"
@@ -136,7 +138,9 @@ def end_hook(tx: Transaction, service: Service, run: HookRun) -> None:
         tx.update(SERVICES, replace(job, runs=(stopped,), updated_at=run.ended_at))
 
 
-def _describe_failure(task: Task) -> str:
-    if task.desired_reason and not task.state.is_stopped:
-        return f"{task.desired_reason}; the command may have run, fully or in part"
+def _describe_failure(task: Task | None, run: Run) -> str:
+    if task is None:
+        return run.message
+    if not task.state.is_stopped:
+        return f"{task.desired_reason or run.message}; the command may have run, fully or in part"
     return task.desired_reason or task.error or task.message

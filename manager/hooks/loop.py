@@ -77,7 +77,7 @@ class HookRunner:
         service = view.get(SERVICES, service_id)
         if service is None:
             return
-        if jobs.can_start(view, service):
+        if jobs.can_start(view, service, self._clock.now()):
             await self._store.update(partial(self._start, service_id))
         elif jobs.awaits_repair(view, service):
             self._awaiting_repair.add(service_id)
@@ -99,7 +99,7 @@ class HookRunner:
 
     def _start(self, service_id: str, tx: Transaction) -> None:
         service = tx.get(SERVICES, service_id)
-        if service is not None and jobs.can_start(tx, service):
+        if service is not None and jobs.can_start(tx, service, self._clock.now()):
             jobs.start_hook(tx, service, new_id(self._random_bytes), self._clock.now())
 
     def _ended_run(self, service: Service) -> HookRun | None:

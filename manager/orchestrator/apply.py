@@ -18,7 +18,7 @@ from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
 from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
@@ -29,7 +29,7 @@ from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service, UpdateStatus, version_id
-from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.model.states import NodeState, RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.template import target_ports
 from swarmpy.model.verdict import VersionVerdict
@@ -115,8 +115,15 @@ def _changed_service(tx: Transaction, service: Service, decision: ServiceChangeP
         rolls_back = decision.status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service)
         return _roll_back(tx, changed, now) if rolls_back else changed
     outcomes = {run.iteration: run for run in decision.ended}
-    runs = tuple(outcomes.get(run.iteration, run) if run.is_active else run for run in service.runs)
+    runs = tuple(_with_outcome(run, outcomes.get(run.iteration)) for run in service.runs)
     return msgspec.structs.replace(service, runs=runs)
+
+
+def _with_outcome(run: Run, outcome: Run | None) -> Run:
+    """Return a run with its outcome. Once it has ended, only a late success changes it."""
+    if outcome is None:
+        return run
+    return outcome if run.is_active or (run.state, outcome.state) == (RunState.FAILED, RunState.COMPLETE) else run
 
 
 def _next_batch(groups: Iterable[SlotActions], capacity: int) -> list[SlotActions]:
@@ -202,7 +209,7 @@ def _apply_action(tx: Transaction, action: Action, creator: _TaskCreator, now: f
     if task is None:
         return False
     if isinstance(action, StopTask) and task.desired_state < action.desired:
-        tx.update(TASKS, _mark_stopped(task, action, now))
+        tx.update(TASKS, _mark_stopped(tx, task, action, now))
         return True
     if isinstance(action, StartPreparedTask) and task.is_wanted and task.desired_state is TaskState.READY:
         tx.update(TASKS, msgspec.structs.replace(task, desired_state=TaskState.RUNNING))
@@ -262,16 +269,18 @@ def _with_history(tx: Transaction, task: Task) -> Task:
     )
 
 
-def _mark_stopped(task: Task, action: StopTask, now: float) -> Task:
+def _mark_stopped(tx: Transaction, task: Task, action: StopTask, now: float) -> Task:
+    node = tx.get(NODES, task.node_id) if task.is_wanted and task.desired_state is TaskState.READY else None
+    is_held_on_down_node = node is not None and node.state is NodeState.DOWN
     task = msgspec.structs.replace(task, desired_state=action.desired, desired_reason=action.reason)
-    if task.state > TaskState.PENDING:
+    if task.state > TaskState.PENDING and not is_held_on_down_node:
         return task
-    # The task was never assigned to a node, so no worker will report that it stopped.
+    # The task cannot have started, and no worker will report that it stopped.
     return msgspec.structs.replace(
         task,
         state=TaskState.SHUTDOWN,
         status_at=now,
-        message="stopped before it was assigned",
+        message="stopped before it started" if task.node_id else "stopped before it was assigned",
         pending_reason="",
         pending_causes=(),
     )

@@ -9,6 +9,7 @@ from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.absence import awaits_confirmation
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import stable_version
@@ -38,18 +39,20 @@ def is_gone(task: Task, get_node: NodeLookup) -> bool:
     return task.state.is_stopped or not task.node_id or get_node(task.node_id) is None
 
 
-def can_be_removed(task: Task, get_node: NodeLookup) -> bool:
+def can_be_removed(task: Task, get_node: NodeLookup, service: Service | None = None) -> bool:
     """Return whether the row of a task with desired state REMOVE can be deleted now.
 
     A task on a DOWN node may still be running, but its row can be deleted anyway. When the node reconnects, it receives
-    its full set of assignments and stops everything else.
+    its full set of assignments and stops everything else. The exception is the only copy of a service: its row keeps
+    a second copy from starting. `service` is None if it was removed.
     """
     if task.desired_state is not TaskState.REMOVE:
         return False
     if is_gone(task, get_node):
         return True
     node = get_node(task.node_id)
-    return node is None or node.state is NodeState.DOWN
+    is_down = node is None or node.state is NodeState.DOWN
+    return is_down and not awaits_confirmation(None if service is None else service.spec, task, node)
 
 
 def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node: NodeLookup) -> list[Task]:
@@ -61,7 +64,7 @@ def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node:
         limit: how many tasks to keep per slot, including the running one; negative keeps all.
         get_node: returns a node by id.
     """
-    removed = [task for task in tasks if can_be_removed(task, get_node)]
+    removed = [task for task in tasks if can_be_removed(task, get_node, service)]
     if limit < 0:
         return removed
     if service.update_status.state in IN_PROGRESS:

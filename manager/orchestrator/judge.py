@@ -185,7 +185,8 @@ def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     """Judge a slot outside an update, given its tasks oldest first."""
     if not tasks:
         return _PENDING
-    service, wanted = context.service, [task for task in tasks if task.is_wanted and not context.is_outdated(task)]
+    service = context.service
+    wanted = [task for task in tasks if task.is_wanted and not context.is_outdated(task) and not context.is_lost(task)]
     head = next((task for task in reversed(wanted) if task.is_endpoint), (wanted or tasks)[-1])
     if broken := half_initialized_tasks(tasks):
         cause = describe_half_initialized(service, broken[0])

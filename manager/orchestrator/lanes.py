@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import takewhile
 from typing import NamedTuple
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
@@ -18,13 +19,15 @@ from swarmpy.model.release_progress import is_canary, is_retired
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
 
 class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than a frozen dataclass
     """A slot's tasks: `all` of them, oldest first, and the same tasks by kind.
 
-    `main` has the slot's own tasks, in the order in which they succeed each other. Without releases, that is all.
+    `main` has the slot's own tasks, in the order in which they succeed each other. Without releases and withdrawn
+    replacements, that is all.
     """
 
     all: Sequence[Task]
@@ -43,13 +46,13 @@ class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than 
 
 def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
     """Divide a slot's tasks, given oldest first."""
-    release = service.release
+    release, current = service.release, _without_withdrawn(tasks)
     if not release.spec_version or not tasks:
-        return SlotLanes(tasks, tasks)
+        return SlotLanes(tasks, current)
     main: list[Task] = []
     canaries: list[Task] = []
     retired: list[Task] = []
-    for task in tasks:
+    for task in current:
         (canaries if is_canary(service, task) else retired if is_retired(service, task) else main).append(task)
     # A promoted canary succeeds even an old task that was restarted after the canary's creation.
     approved = release.spec_version if release.stage is ReleaseStage.ROLLING else release.stable_version
@@ -57,15 +60,23 @@ def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
     return SlotLanes(tasks, main, canaries, retired)
 
 
+def _without_withdrawn(tasks: Sequence[Task]) -> Sequence[Task]:
+    """Leave out replacements that were removed in favor of an older task, and that the reaper has yet to delete."""
+    if len(tasks) < 2 or all(task.desired_state is not TaskState.REMOVE for task in tasks):
+        return tasks
+    former = list(takewhile(lambda task: task.desired_state is TaskState.REMOVE, tasks))
+    return former + [task for task in tasks if task.desired_state is not TaskState.REMOVE]
+
+
 def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotPlan:
-    """Restart a canary that exited, or stop one that must leave its node.
+    """Replace a canary that exited or is lost, or stop one that must leave its node.
 
     A stopped canary is not replaced here: the release starts the missing canaries, in whichever slots suit it.
     """
     if not has_canary(canaries):
         return SlotPlan()
     newest = canaries[-1]
-    if newest.is_wanted and context.disposition(newest) is not NodeEffectOnTask.STAYS:
+    if newest.is_wanted and context.is_leaving(newest):
         return SlotPlan([StopTask(newest.id, context.eviction_reason(newest))])
     plan = plan_slot(context, canaries)
     if newest.is_endpoint and context.now < (trusted_at := context.trusted_at(newest)):
@@ -75,7 +86,7 @@ def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotP
 
 def has_canary(canaries: Sequence[Task]) -> bool:
     """Return whether a slot with this canary lane counts as having a canary. One that crashed still counts."""
-    return bool(canaries) and (canaries[-1].is_wanted or exited_on_its_own(canaries[-1]))
+    return any(task.is_wanted for task in canaries) or (bool(canaries) and exited_on_its_own(canaries[-1]))
 
 
 def stop_retired(context: ServiceContext, retired: Sequence[Task]) -> list[StopTask]:

@@ -159,7 +159,8 @@ class Orchestrator:
         context = self._context(service)
         progress = self._progress.get(service_id)
         members = self._member_guard(context)
-        if slot_ids is None or service.member_wait is not None:  # only a full pass finds all slots that are held
+        # Only a full pass finds all slots that are held for a member, or counts the results of a run that has ended.
+        if slot_ids is None or service.member_wait is not None or (progress is None and service.spec.mode.kind.is_job):
             progress = tracker_for(service, progress)
             results = reconcile_slots(context, await self._tasks_by_slot(service_id), progress, members)
         else:
@@ -280,7 +281,8 @@ class Orchestrator:
         symptoms = self._symptoms.get(service.id)
         if symptoms is None or symptoms.updated_at != service.updated_at:
             symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at)
-        return stored_context(self._store.view, service, self._clock.now(), self._since, symptoms, self._is_silent)
+        view, now = self._store.view, self._clock.now()
+        return stored_context(view, service, now, self._since, symptoms, self._is_silent, self._is_failing_requests)
 
     def _tasks(self, service_id: str, slot: SlotId) -> list[Task]:
         return tasks_in_slot(self._store.view(), service_id, slot)

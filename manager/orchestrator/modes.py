@@ -65,7 +65,7 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     idle, leaving = [], []
     for slot in used:
         running = [task for task in slots[slot] if task.is_wanted and task.state is TaskState.RUNNING]
-        runs = [task for task in running if context.disposition(task) is not NodeEffectOnTask.LOST]
+        runs = [task for task in running if not context.is_lost(task)]
         node = context.node(runs[-1].node_id) if runs else None
         if node is None:
             idle.append(slot)

@@ -9,8 +9,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from swarmpy.manager.orchestrator.judge import Finding, find_update_failure, overlap_hint, prepare_grace_s
-from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free, needs_space
+from swarmpy.model.absence import TaskFate
 from swarmpy.model.retries import is_retried
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -24,8 +25,9 @@ class SlotUpdatePhase(enum.Enum):
     STEADY: not part of the update.
     IDLE: outdated, but nothing is running that the update could disrupt.
     OUTDATED: running an old template.
-    WAITING: the new task has no node, and the update did not cost the slot its node. The slot keeps the update open,
-    but counts toward neither parallelism nor failures.
+    WAITING: the new task has no node, and the update did not cost the slot its node; or the service allows one copy,
+    and the old task's node is silent. The slot keeps the update open, but counts toward neither parallelism nor
+    failures.
     SWITCHING: the new task is not ready yet, or is being monitored while the old one still serves.
     DONE: switched and ready.
     FAILED: `judge.py` has found a failure, or a new task looks broken and the last old task is lost.
@@ -89,7 +91,7 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
 
 def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) -> SlotUpdateStatus:
     """Return the status of a slot in which no failure has been found."""
-    wanted_tasks = [task for task in tasks if task.is_wanted and context.disposition(task) is not NodeEffectOnTask.LOST]
+    wanted_tasks = [task for task in tasks if task.is_wanted and not context.is_lost(task)]
     head = wanted_tasks[-1] if wanted_tasks else tasks[-1]
     newest = tasks[-1]
     if newest.awaits_program and not newest.is_wanted and not context.is_outdated(newest):
@@ -106,8 +108,11 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
     if not before and not (context.monitors_new_slots and _belongs_to_update(context, head)):
         return STEADY
     had_node = any(task.node_id for task in before)
-    is_alone = bool(wanted_tasks) and all(map(context.waits_with_its_data, wanted_tasks[:-1]))
-    if is_alone and not head.node_id and not _released_node(context, tasks):
+    fates = [context.ruling(task).fate for task in tasks if task is not head and task.occupies_node]
+    is_alone = bool(wanted_tasks) and all(
+        context.ruling(task).fate is TaskFate.AWAITS_DATA for task in wanted_tasks[:-1]
+    )
+    if TaskFate.AWAITS_CONFIRMATION in fates or (is_alone and not head.node_id and not _released_node(context, tasks)):
         return SlotUpdateStatus(SlotUpdatePhase.WAITING, head.id, context.created_at(head), head.pending_reason)
     if finding.state is VerdictState.GOOD and len(wanted_tasks) <= 1:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.created_at)
@@ -140,7 +145,7 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
 
 
 def _was_lost_while_serving(context: ServiceContext, task: Task) -> bool:
-    return task.state is TaskState.RUNNING and context.disposition(task) is NodeEffectOnTask.LOST
+    return task.state is TaskState.RUNNING and context.is_lost(task)
 
 
 def _released_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:

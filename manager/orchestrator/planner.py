@@ -66,7 +66,7 @@ def reconcile_slot(
         if desired.want is DesiredSlotState.LEFT:
             groups = _leave_slot(context, slot, lanes)
         stops = desired.want is DesiredSlotState.EMPTY and (bool(groups) or any(map(context.is_stopping, tasks)))
-        return SlotReconcileResult(slot, groups, waits=stops)
+        return SlotReconcileResult(slot, groups, stops, context.next_ruling_at(tasks))
     is_new = is_free(lanes.main)
     if not is_new:
         plan = plan_slot(context, lanes.main)
@@ -80,6 +80,8 @@ def reconcile_slot(
         plan = _with_release_lanes(context, lanes, plan)
     if progress is not None and (not is_new or context.stage is not ReleaseStage.NONE or context.monitors_new_slots):
         progress.record(context, slot, tasks, plan)
+    if (ruling_at := context.next_ruling_at(tasks)) is not None:
+        plan.wake(ruling_at)
     return SlotReconcileResult(slot, (lanes.to_actions(slot, plan),) if plan.actions else (), plan.waits, plan.wake_at)
 
 

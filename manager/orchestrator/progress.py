@@ -16,14 +16,15 @@ from swarmpy.manager.orchestrator.modes import is_replaced, open_runs
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus, slot_update_status
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.runs import JobSlotCounts, JobSlotStage, job_stage
-from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_first_task
+from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.orchestrator.slot import SlotPlan, has_result, is_free, plan_first_task
 from swarmpy.manager.orchestrator.stages import plan_release, plan_start
 from swarmpy.manager.orchestrator.updater import UpdatePlan, switch_slot
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.states import RunState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import desired_node_ids
 from swarmpy.reasons import Reason
@@ -171,14 +172,9 @@ class JobProgressTracker:
 
     def record(self, context: ServiceContext, place: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
         if plan is not None:
-            self.counts.put(place, *job_stage(tasks, plan))
-            return
-        run = context.service.run(place.iteration)
-        replaced = run is not None and is_replaced(context.service, run)
-        may_run = replaced and any(
-            task.occupies_node and context.disposition(task) is not NodeEffectOnTask.LOST for task in tasks
-        )
-        self.counts.put(place, JobSlotStage.STOPPING if may_run else None)
+            self.counts.put(place, *job_stage(context, tasks, plan))
+        else:
+            self.counts.put(place, _closed_slot_stage(context, context.service.run(place.iteration), tasks))
 
     def next_step(
         self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None
@@ -198,6 +194,9 @@ class JobProgressTracker:
             finished = self.counts.finished_run(run, total, context.now) if run.is_active and not new else None
             starts += new
             ended += [] if finished is None else [finished]
+        for run in context.service.runs if not mode.kind.is_global else ():
+            if late := self.counts.completed_late(run, run.total or mode.total_completions, context.now):
+                ended.append(late)
         is_over = not starts and not self.counts.is_busy
         return ServiceReconcileStep(self._start(context, starts), ended=tuple(ended), is_over=is_over)
 
@@ -205,3 +204,17 @@ class JobProgressTracker:
         for slot in slots:
             self.counts.put(slot, JobSlotStage.ACTIVE)
             yield plan_first_task(context, slot, ()).to_actions(slot, ())
+
+
+def _closed_slot_stage(context: ServiceContext, run: Run | None, tasks: Sequence[Task]) -> JobSlotStage | None:
+    """Return the stage of a job's slot that gets no new task, as in a run that has ended or on a node that is down."""
+    if run is None or not tasks:
+        return None
+    running = [task for task in tasks if task.occupies_node and not context.is_lost(task)]
+    if running and is_replaced(context.service, run):
+        return JobSlotStage.STOPPING
+    if run.is_active and any(task.is_wanted and context.ruling(task).is_waiting for task in running):
+        return JobSlotStage.ACTIVE
+    if run.state is not RunState.FAILED:
+        return None
+    return JobSlotStage.COMPLETE if has_result(split_slot(context.service, tasks).main[-1]) else JobSlotStage.FAILED

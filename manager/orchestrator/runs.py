@@ -12,10 +12,12 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from swarmpy.manager.orchestrator.slot import SlotPlan
+from swarmpy.manager.orchestrator.lanes import split_slot
+from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.orchestrator.slot import SlotPlan, has_result
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
-from swarmpy.model.states import RunState, TaskState
+from swarmpy.model.states import RunState
 from swarmpy.model.task import Task
 
 
@@ -81,6 +83,13 @@ class JobSlotCounts:
             SlotId(slot, iteration=run.iteration) for slot in range(started + 1, min(total, started + capacity) + 1)
         ]
 
+    def completed_late(self, run: Run, total: int, now: float) -> Run | None:
+        """Return a failed run as complete if the results that it had given up on have arrived since; otherwise None."""
+        complete, started = self.count(run.iteration, JobSlotStage.COMPLETE), self.count(run.iteration, *JobSlotStage)
+        if run.state is not RunState.FAILED or complete < max(total, started):
+            return None
+        return msgspec.structs.replace(run, state=RunState.COMPLETE, ended_at=now, message="")
+
     def finished_run(self, run: Run, total: int, now: float) -> Run | None:
         """Return the run with its outcome if all `total` slots have finished; otherwise None."""
         complete, failed = (self.count(run.iteration, stage) for stage in (JobSlotStage.COMPLETE, JobSlotStage.FAILED))
@@ -92,12 +101,18 @@ class JobSlotCounts:
         return msgspec.structs.replace(run, state=RunState.FAILED, ended_at=now, message=message)
 
 
-def job_stage(tasks: Sequence[Task], plan: SlotPlan) -> tuple[JobSlotStage, str]:
-    """Return the stage of an active run's slot after `plan` is applied, and the failure reason if it failed."""
-    after = plan.preview(tasks)
-    if plan.starts_task or plan.wake_at is not None or any(task.is_wanted for task in after):
+def job_stage(context: ServiceContext, tasks: Sequence[Task], plan: SlotPlan) -> tuple[JobSlotStage, str]:
+    """Return the stage of a run's slot after `plan` is applied, and the failure reason if it failed.
+
+    Only the last attempt counts: a result that arrives after a retry has started is ignored.
+    """
+    after = split_slot(context.service, plan.preview(tasks)).main
+    is_running = any(task.is_wanted and not context.is_lost(task) for task in after)
+    if plan.starts_task or plan.wake_at is not None or is_running:
         return JobSlotStage.ACTIVE, ""
-    if any(task.state is TaskState.COMPLETE for task in after):
-        return JobSlotStage.COMPLETE, ""
     last = after[-1]
+    if has_result(last):
+        return JobSlotStage.COMPLETE, ""
+    if last.is_wanted:
+        return JobSlotStage.FAILED, context.eviction_reason(last)
     return JobSlotStage.FAILED, last.error or last.desired_reason or last.message

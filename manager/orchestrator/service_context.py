@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from functools import cached_property
+from typing import Final
 
 from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
-from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, prefers_start_first, trusted_at
@@ -18,22 +19,29 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, has_affinity
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
+from swarmpy.model.absence import UNAFFECTED, Ruling, SlotData, TaskFate, rule_on_task
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.mounts import is_single_replica, writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
-from swarmpy.model.release_progress import is_canary, is_update_open, release_stage, requested_action
+from swarmpy.model.release_progress import is_canary, is_retired, is_update_open, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
-from swarmpy.model.required_capabilities import blocking_faults, explain_missing_capabilities, needed_capabilities
+from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.spec import Placement, TaskSpec
 from swarmpy.model.states import Availability, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
+_NEED_POLL_INTERVAL_S: Final = 2.0
+"""How often a service is checked for whether it needs the replicas on nodes that are presumed to be cut off."""
+
 
 class NodeEffectOnTask(enum.Enum):
-    """The effect of a node's state on a task. LOST: the node is down or removed. LEAVING: the node is being drained."""
+    """The effect of a node's state on a task.
+
+    LEAVING: the node is being drained. LOST: the node is down or removed, and the swarm has given up the task.
+    """
 
     STAYS = 0
     LEAVING = 1
@@ -52,7 +60,6 @@ class ServiceContext:
         now: float,
         since: float = 0.0,
         nodes: Callable[[], Iterable[Node]] = tuple,
-        network_needs: Callable[[], Mapping[str, str]] = dict,
         affinity: Callable[[Task, ServiceVersion], VolumeNodeAffinity] = lambda *_: VolumeNodeAffinity(),
         stays: Callable[[ServiceVersion], bool] = has_affinity,
         tasks: Callable[[], Iterable[Task]] = tuple,
@@ -61,6 +68,7 @@ class ServiceContext:
         peers: Callable[[], Iterable[tuple[Service, Collection[Task]]]] = tuple,
         symptoms: SymptomLog | None = None,
         is_silent: Callable[[str], bool] = lambda node_id: False,
+        is_failing_requests: Callable[[str], bool] = lambda service_id: False,
     ) -> None:
         """
         Args:
@@ -68,8 +76,6 @@ class ServiceContext:
             now: wall-clock seconds.
             since: wall-clock time since which this leader's clock has not jumped.
             nodes: returns all nodes.
-            network_needs: returns the node capability each network requires
-                (`swarmpy.model.required_capabilities.network_capability`), by id.
             affinity: returns the volume affinity that a task's slot has with a version.
             stays: returns whether the tasks of a version stay with their volumes while their node reboots.
             tasks: returns all tasks of the service.
@@ -78,6 +84,7 @@ class ServiceContext:
             peers: returns the other services of its stack, each with its tasks.
             symptoms: what this leader has seen of the service; by default, nothing.
             is_silent: returns whether a node's heartbeat is overdue.
+            is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
         """
         self.service = service
         self.stage = release_stage(service)
@@ -87,26 +94,26 @@ class ServiceContext:
         self.node, self.nodes = node, nodes
         self.tasks, self._peers = tasks, peers
         self.symptoms = symptoms or SymptomLog(service.updated_at, is_backdated=True)
-        self._network_needs = network_needs
         self._version = version
         self._slot_tasks, self._served_ports, self._is_silent = slot_tasks, served_ports, is_silent
         self._affinity, self._stays = affinity, stays
-        self._lost: dict[str, bool] = {}
+        self._is_failing_requests = is_failing_requests
+        self._data: dict[str, SlotData] = {}
         self._differs: dict[int, bool] = {}
         self._is_previous: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
 
     @cached_property
     def proof(self) -> VersionProof:
-        def is_lost(task: Task) -> bool:
-            return task.is_wanted and self.disposition(task) is NodeEffectOnTask.LOST
+        def lacks_replacement(task: Task) -> bool:
+            return task.is_wanted and self.is_lost(task) and not self._has_replacement(task)
 
         return VersionProof(
             self.service,
             self.now,
             since=self.since,
             tasks=lambda: (task for task in self.tasks() if not self.is_on_down_node(task)),
-            lost_tasks=lambda: filter(is_lost, self.tasks()),
+            lost_tasks=lambda: filter(lacks_replacement, self.tasks()),
             slot_tasks=self._slot_tasks,
             is_old=lambda task: self.has_other_template(task.spec_version),
             is_previous=lambda task: self._has_previous_template(task.spec_version),
@@ -184,13 +191,16 @@ class ServiceContext:
         if not task.node_id:
             return NodeEffectOnTask.STAYS
         node = self.node(task.node_id)
-        if node is None or (node.state is NodeState.DOWN and self._is_replaceable(task)):
+        if node is None or (node.state is NodeState.DOWN and self.ruling(task).is_given_up):
             return NodeEffectOnTask.LOST
         is_leaving = node.spec.availability is Availability.DRAIN or self.moves_for_reboot(task)
         return NodeEffectOnTask.LEAVING if is_leaving else NodeEffectOnTask.STAYS
 
     def is_leaving(self, task: Task) -> bool:
         return self.disposition(task) is NodeEffectOnTask.LEAVING
+
+    def is_lost(self, task: Task) -> bool:
+        return self.disposition(task) is NodeEffectOnTask.LOST
 
     def moves_for_reboot(self, task: Task) -> bool:
         """Return whether a task leaves its node only because that is cordoned. One with data there stays."""
@@ -200,40 +210,64 @@ class ServiceContext:
         version = self._version(task.spec_version)
         return version is None or not self._stays(version)
 
-    def _is_replaceable(self, task: Task) -> bool:
-        """Return whether to give up a task on a node that is down. One whose successor would need that node stays."""
-        if task.id not in self._lost:
-            claims = self._successor_affinity(task).claims
-            is_released = any(claim.is_released and claim.task_id == task.id for claim in claims)
-            self._lost[task.id] = is_released or (self._has_eligible_node and not self.waits_with_its_data(task))
-        return self._lost[task.id]
+    def ruling(self, task: Task) -> Ruling:
+        """Return what follows for a task from its node being down or removed."""
+        node = self.node(task.node_id) if task.node_id else None
+        if not task.node_id or (node is not None and node.state is not NodeState.DOWN):
+            return UNAFFECTED
+        spec, data = self.service.spec, SlotData.NONE if node is None else self._slot_data(task)
+        ruling = rule_on_task(spec, task, node, self.now, data=data)
+        if ruling.fate is TaskFate.AWAITS_NETWORK and self._is_needed(task):
+            return rule_on_task(spec, task, node, self.now, data=data, is_needed=True)
+        return ruling
 
-    def waits_with_its_data(self, task: Task) -> bool:
-        """Return whether a task is on a node that is down, and its slot waits for the data on that node."""
-        binding = self._successor_affinity(task).binding if self.is_on_down_node(task) else ()
-        return bool(binding) and binding[0].node_id == task.node_id
+    def next_ruling_at(self, tasks: Iterable[Task]) -> float | None:
+        """Return the wall-clock time at which the fate of any of the tasks may change without an event, if ever."""
+        at = math.inf
+        for ruling in (self.ruling(task) for task in tasks if task.occupies_node):
+            is_polled = ruling.fate is TaskFate.AWAITS_NETWORK
+            at = min(at, ruling.until, self.now + _NEED_POLL_INTERVAL_S if is_polled else math.inf)
+        return at if at < math.inf else None
 
-    def _successor_affinity(self, task: Task) -> VolumeNodeAffinity:
-        version = self._version(self.replacement_version(task))
-        return VolumeNodeAffinity() if version is None else self._affinity(task, version)
+    def _slot_data(self, task: Task) -> SlotData:
+        """Return whether the successor of a task would need the data on the task's node."""
+        if task.id not in self._data:
+            version = self._version(self.replacement_version(task))
+            affinity = VolumeNodeAffinity() if version is None else self._affinity(task, version)
+            if any(claim.is_released and claim.task_id == task.id for claim in affinity.claims):
+                self._data[task.id] = SlotData.ABANDONED
+            else:
+                is_bound = bool(affinity.binding) and affinity.binding[0].node_id == task.node_id
+                self._data[task.id] = SlotData.REQUIRED if is_bound else SlotData.NONE
+        return self._data[task.id]
+
+    def _is_needed(self, task: Task) -> bool:
+        """Return whether to replace a task although its node is presumed to be only cut off."""
+        is_first = task.place == self._first_slot_to_replace and self._is_replica(task)
+        return is_first or self._has_replacement(task) or self._are_requests_failing
+
+    def _has_replacement(self, task: Task) -> bool:
+        later = (other for other in self._slot_tasks(task.place) if other.created_at > task.created_at)
+        is_replica = self._is_replica(task)
+        return any(
+            other.desired_state <= TaskState.RUNNING and self._is_replica(other) is is_replica for other in later
+        )
+
+    def _is_replica(self, task: Task) -> bool:
+        """Return whether a task is its slot's own, and neither a canary nor on standby."""
+        return not is_canary(self.service, task) and not is_retired(self.service, task)
 
     @cached_property
-    def _has_eligible_node(self) -> bool:
-        """Whether any node could accept tasks of this service.
+    def _are_requests_failing(self) -> bool:
+        return self._is_failing_requests(self.service.id)
 
-        A node marked down may only be overloaded. If no other node can take over, replacing its tasks would kill
-        healthy containers and add the load of restarting them.
-        """
-        spec = self._template_for_new_tasks(0)
-        needed = needed_capabilities(spec, self._network_needs())
-        return any(
-            node.state is NodeState.READY
-            and _accepts_tasks(node)
-            and explain_placement_mismatch(spec.placement, node) is None
-            and not explain_missing_capabilities(needed, node.description.capabilities)
-            and not blocking_faults(node.description.program_faults, spec)
-            for node in self.nodes()
-        )
+    @cached_property
+    def _first_slot_to_replace(self) -> SlotId | None:
+        """The slot that gives the service one reachable replica; None if it has one, or one is on its way."""
+        replicas = [task for task in self.tasks() if task.desired_state <= TaskState.RUNNING and self._is_replica(task)]
+        if not all(map(self.is_on_down_node, replicas)):
+            return None
+        return min((task.place for task in replicas if self._slot_data(task) is not SlotData.REQUIRED), default=None)
 
     def eviction_reason(self, task: Task) -> str:
         """Return the stop reason for a task whose node is down, removed or being drained."""
@@ -351,9 +385,11 @@ class ServiceContext:
 
     def is_exclusive(self, task: Task) -> bool:
         """Return whether the task must stop before its replacement starts: it has writable mounts and the order is
-        stop-first.
+        stop-first, or its service allows only one copy.
         """
         service = self.service
+        if service.spec.at_most_one:
+            return True
         config = active_policy(service) if service.update_status.state in IN_PROGRESS else service.update_policy
         if config.order is not UpdateOrder.STOP_FIRST:
             return False
@@ -419,11 +455,7 @@ class ServiceContext:
 
     def is_stopping(self, task: Task) -> bool:
         """Return whether a task was asked to stop but may still be running."""
-        return (
-            task.desired_state > TaskState.RUNNING
-            and task.occupies_node
-            and self.disposition(task) is not NodeEffectOnTask.LOST
-        )
+        return task.desired_state > TaskState.RUNNING and task.occupies_node and not self.is_lost(task)
 
     def stop_timeout_s(self, tasks: Iterable[Task]) -> float:
         """Return the longest drain timeout plus stop grace period among the tasks, in seconds; 0 if there are none."""
@@ -439,6 +471,7 @@ def stored_context(
     since: float = 0.0,
     symptoms: SymptomLog | None = None,
     is_silent: Callable[[str], bool] = lambda node_id: False,
+    is_failing_requests: Callable[[str], bool] = lambda service_id: False,
 ) -> ServiceContext:
     """Return a service's context in the store. Each lookup takes a fresh view, which is not valid across an await."""
 
@@ -453,7 +486,6 @@ def stored_context(
         now=now,
         since=since,
         nodes=lambda: view().all(NODES),
-        network_needs=lambda: required_capabilities_by_network(view()),
         affinity=lambda task, version: placement_affinity(view(), task, version),
         stays=lambda version: stays_with_volumes(view(), version),
         tasks=lambda: view().find(TASKS, "service_id", service.id),
@@ -462,6 +494,7 @@ def stored_context(
         peers=peers,
         symptoms=symptoms,
         is_silent=is_silent,
+        is_failing_requests=is_failing_requests,
     )
 
 

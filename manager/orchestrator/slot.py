@@ -19,15 +19,19 @@ Nothing records which row of this table a slot is in. `plan_slot` reads that fro
 returns only the next actions. A handover can thus be interrupted anywhere. If B crashes, its successor becomes the head
 while A keeps serving; if A's node is made active again first, B is stopped and A keeps the slot.
 
+A task on a node that is down is replaced by a handover too, once `swarmpy/model/absence.py` has given it up. It may
+still be serving, so it is asked to stop only when B takes over, and B does not wait for it to stop.
+
 Waits for another task end after `HANDOVER_TIMEOUT_S`, with two exceptions. A task that may still be writing to the
-slot's data is waited for until it stops or its node is lost. A task that moves for a reboot keeps serving until its
-successor is ready, because the reboot can wait.
+slot's data, or whose silent node the swarm waits for, is waited for until it stops or is given up. A task that moves
+for a reboot keeps serving until its successor is ready, because the reboot can wait.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from typing import Final
 
 import msgspec
@@ -38,6 +42,7 @@ from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, Servi
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, prefers_start_first
 from swarmpy.manager.volumes.hostnames import effective_hostname
+from swarmpy.model.absence import TaskFate
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
 from swarmpy.model.restart import exited_on_its_own, plan_restart, restart_delay_end
@@ -72,6 +77,10 @@ class SlotPlan:
     def stop(self, task: Task, reason: str) -> None:
         self.actions.append(StopTask(task.id, reason))
 
+    def withdraw(self, replacements: Sequence[Task], reason: str) -> None:
+        """Remove replacements that are not needed after all, so that their predecessor is the newest task again."""
+        self.actions += [StopTask(task.id, reason, TaskState.REMOVE) for task in replacements]
+
     def wake(self, at: float) -> None:
         self.wake_at = at if self.wake_at is None else min(self.wake_at, at)
 
@@ -94,7 +103,7 @@ class SlotPlan:
 
 def is_free(tasks: Sequence[Task]) -> bool:
     """Return whether a slot is unused (scaled down or never filled), given its tasks oldest first."""
-    return not tasks or (tasks[-1].desired_state is TaskState.REMOVE and not any(t.is_wanted for t in tasks))
+    return all(task.desired_state is TaskState.REMOVE for task in reversed(tasks))
 
 
 def plan_first_task(context: ServiceContext, slot: SlotId, tasks: Sequence[Task]) -> SlotPlan:
@@ -113,20 +122,17 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
         tasks: all tasks of the slot, oldest first; at least one.
     """
     plan = SlotPlan()
-    wanted_tasks = []
-    for task in tasks:
-        if not task.is_wanted:
-            continue
-        if context.disposition(task) is NodeEffectOnTask.LOST:
-            plan.stop(task, context.eviction_reason(task))
-        else:
-            wanted_tasks.append(task)
+    if retries := _needless_retries(context, tasks):
+        tasks = tasks[: -len(retries)]
+        plan.withdraw(retries, f"task {tasks[-1].id} has completed")
+    wanted_tasks = [task for task in tasks if task.is_wanted and not context.is_lost(task)]
+    _plan_lost_tasks(context, tasks, plan)
     if _lacks_capacity_for_both(context, wanted_tasks):
         plan.stop(wanted_tasks[-1], "no node has capacity for it next to its predecessor")
         plan.actions.append(plan_replacement(context, tasks, waits=True))
         plan.waits = True
         return plan
-    wanted_tasks = _plan_handover(context, wanted_tasks, plan)
+    wanted_tasks = _plan_handover(context, tasks, wanted_tasks, plan)
     _stop_drained_head(context, tasks, wanted_tasks, plan)
     successor = _plan_successor(context, tasks, wanted_tasks, plan)
     if successor is not None:
@@ -142,6 +148,55 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     return plan
 
 
+def has_result(task: Task) -> bool:
+    """Return whether a job's task has done its work, even if it was given up before it could report that."""
+    return task.state is TaskState.COMPLETE and (exited_on_its_own(task) or task.status_reason != Reason.SIGNALLED)
+
+
+def _needless_retries(context: ServiceContext, tasks: Sequence[Task]) -> Sequence[Task]:
+    """Return the replacements of a job's task whose result has arrived before any of them was allowed to start."""
+    if context.allows_overlap:
+        return ()
+    retries = list(takewhile(_cannot_have_started, reversed(tasks)))
+    original = tasks[-len(retries) - 1] if len(retries) < len(tasks) else None
+    return retries if original is not None and has_result(original) and not original.is_settled else ()
+
+
+def _cannot_have_started(task: Task) -> bool:
+    is_held = task.is_wanted and (task.desired_state is TaskState.READY or not task.node_id)
+    return is_held or task.state is TaskState.REJECTED
+
+
+def _plan_lost_tasks(context: ServiceContext, tasks: Sequence[Task], plan: SlotPlan) -> None:
+    """Stop the tasks that were given up, except those that would be of use if their node returned now."""
+    for task in tasks:
+        if not task.is_wanted or not context.is_lost(task):
+            continue
+        is_useful = task.state is TaskState.RUNNING or _must_not_rerun(context, task)
+        may_continue = is_useful and context.ruling(task).fate is TaskFate.REPLACEABLE
+        if may_continue and not any(_takes_over_from_lost(context, other, task) for other in tasks):
+            plan.waits = True
+        else:
+            plan.stop(task, context.eviction_reason(task))
+
+
+def _takes_over_from_lost(context: ServiceContext, task: Task, lost: Task) -> bool:
+    """Return whether a task makes a lost one of its slot redundant, or is about to start and must be the only one."""
+    if not task.node_id or context.is_on_down_node(task) or context.is_lost(task):
+        return False
+    if task.is_wanted and _blocks_successor(context, lost):
+        return task.state >= TaskState.READY or task.desired_state is TaskState.RUNNING
+    return context.proof.is_working(task) or (task.state is TaskState.COMPLETE and task.created_at > lost.created_at)
+
+
+def _blocks_successor(context: ServiceContext, task: Task) -> bool:
+    """Return whether a task was given up, but has to be asked to stop before its successor may start."""
+    if not task.is_wanted or not context.is_lost(task):
+        return False
+    is_stop_first_update = context.is_outdated(task) and context.is_stop_first(task)
+    return is_stop_first_update or not context.allows_overlap or context.must_not_overlap(task)
+
+
 def _lacks_capacity_for_both(context: ServiceContext, wanted_tasks: Sequence[Task]) -> bool:
     """Return whether a handover that is start-first by default has to start again as stop-first."""
     if len(wanted_tasks) < 2 or not prefers_start_first(context.service):
@@ -153,7 +208,9 @@ def _lacks_capacity_for_both(context: ServiceContext, wanted_tasks: Sequence[Tas
     return is_pending and is_update and frees_capacity and is_blocked_by_predecessor(head, was_offered=False)
 
 
-def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: SlotPlan) -> list[Task]:
+def _plan_handover(
+    context: ServiceContext, tasks: Sequence[Task], wanted_tasks: list[Task], plan: SlotPlan
+) -> list[Task]:
     """If several of the slot's tasks are meant to run, stop those that are no longer needed; return the rest."""
     if len(wanted_tasks) < 2:
         return wanted_tasks
@@ -166,12 +223,10 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
             leaving = context.disposition(task) is NodeEffectOnTask.LEAVING
             plan.stop(task, context.eviction_reason(task) if leaving else f"replaced by task {head.id}")
         return [*held, head]
-    if returned := [task for task in older if task.is_endpoint and not _needs_successor(context, task, head)]:
-        keep = returned[-1]
-        for task in wanted_tasks:
-            if task is not keep:
-                plan.stop(task, f"task {keep.id} keeps the slot")
-        return [keep]
+    usable = (task for task in older if task.is_endpoint or _has_head_start(task, head))
+    if returned := [task for task in usable if not _needs_successor(context, task, head)]:
+        _cancel_handover(tasks, wanted_tasks, returned[-1], plan)
+        return returned[-1:]
     kept = []
     for task in older:
         leaving = context.disposition(task) is NodeEffectOnTask.LEAVING
@@ -194,6 +249,21 @@ def _plan_handover(context: ServiceContext, wanted_tasks: list[Task], plan: Slot
             if is_urgent:
                 plan.wake(context.deadline(head.created_at, HANDOVER_TIMEOUT_S))
     return [*kept, head]
+
+
+def _has_head_start(task: Task, head: Task) -> bool:
+    return task.state is TaskState.RUNNING and head.state < TaskState.STARTING
+
+
+def _cancel_handover(tasks: Sequence[Task], wanted_tasks: Sequence[Task], keep: Task, plan: SlotPlan) -> None:
+    """Leave the slot to `keep`. Its replacements stay in the history only if one has failed or has another version."""
+    reason, later = f"task {keep.id} keeps the slot", tasks[tasks.index(keep) + 1 :]
+    if any(task.spec_version != keep.spec_version or exited_on_its_own(task) for task in later):
+        later = ()
+    plan.withdraw(later, reason)
+    for task in wanted_tasks:
+        if task is not keep and task not in later:
+            plan.stop(task, reason)
 
 
 def _is_left_by_update(context: ServiceContext, task: Task, head: Task) -> bool:
@@ -329,6 +399,8 @@ def _plan_successor(
 
 def _must_not_rerun(context: ServiceContext, task: Task) -> bool:
     """Return whether a stopped task may already have run and its restart policy forbids running it again."""
+    if not context.allows_overlap and has_result(task):
+        return True
     if is_hook_job(context.service.name):
         return bool(task.node_id)  # a node that is cut off may have started it without reporting that
     never_restarts = context.service.spec.restart.condition is RestartCondition.NONE
@@ -356,7 +428,7 @@ def _plan_restart(
         elif head is not None and newest.state is TaskState.COMPLETE and not context.is_outdated(newest):
             plan.stop(head, f"replaced by task {newest.id}, which completed")
         return None
-    is_blocked = any(context.is_stopping(task) for task in tasks) if head is None else _must_stop_first(context, [head])
+    is_blocked = _is_occupied(context, tasks) if head is None else _must_stop_first(context, [head])
     waits = decision.hold_until > 0 or is_blocked
     return StartTask(
         newest.place,
@@ -379,11 +451,7 @@ def plan_replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: b
     number = context.replacement_version(newest)
     same = number == newest.spec_version
     hold_until = restart_delay_end(newest, context.service.spec.restart, context.now) if same else 0.0
-    blocked = waits and any(
-        (task.is_wanted and task.occupies_node and context.disposition(task) is not NodeEffectOnTask.LOST)
-        or context.is_stopping(task)
-        for task in tasks
-    )
+    blocked = waits and _is_occupied(context, tasks)
     return StartTask(
         newest.place,
         number,
@@ -396,17 +464,24 @@ def plan_replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: b
     )
 
 
+def _is_occupied(context: ServiceContext, tasks: Sequence[Task]) -> bool:
+    """Return whether a slot has a task that must stop before a successor that waits may start."""
+    return any(task.occupies_node and (not context.is_lost(task) or _blocks_successor(context, task)) for task in tasks)
+
+
 def _plan_release(context: ServiceContext, tasks: Sequence[Task], head: Task, plan: SlotPlan) -> None:
     """Start the prepared task `head` once its restart delay is over and the tasks that it replaces have stopped.
 
-    The wait for those tasks has a timeout, unless one needs exclusive access to its data. That one is waited for until
-    it stops or its node is lost.
+    The wait for those tasks has a timeout, unless one needs exclusive access to its data, or the swarm waits for its
+    silent node. That task is waited for until it stops or is given up.
     """
+    if any(_blocks_successor(context, task) for task in tasks):
+        return
     at = restart_delay_end(head, context.service.spec.restart, context.now)
     stopping = [task for task in tasks if context.is_stopping(task)]
     if stopping:
         plan.waits = True
-        if any(map(context.is_exclusive, stopping)):
+        if any(context.is_exclusive(task) or context.ruling(task).is_waiting for task in stopping):
             return
         # The predecessors were asked to stop when the head was created, or when it became READY (by its node's clock).
         stop_requested_at = min(head.status_at, context.now) if head.state is TaskState.READY else 0.0

@@ -35,7 +35,7 @@ from msgspec.structs import replace
 from swarmpy.manager.orchestrator.canaries import CanarySlots
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
-from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.updater import UpdatePlan, plan_update
 from swarmpy.manager.policy.update_policy import PAUSED, is_rollback
 from swarmpy.model.analysis import AnalysisVerdict
@@ -273,7 +273,7 @@ def _has_standby(context: ServiceContext, tasks: Sequence[Task]) -> bool:
         task.is_endpoint
         and is_retired(service, task)
         and task.spec_version not in service.release.unpromoted_versions
-        and context.disposition(task) is not NodeEffectOnTask.LOST
+        and not context.is_lost(task)
         and not context.is_outdated(task)
         for task in tasks
     )

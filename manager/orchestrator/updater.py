@@ -38,7 +38,7 @@ import msgspec
 
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
-from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_replacement
 from swarmpy.manager.policy.update_policy import (
     IN_PROGRESS,
@@ -215,7 +215,7 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     start-first: the old task serves until the new one has proved healthy.
     """
     plan = SlotPlan(waits=True)
-    holders = [task for task in tasks if task.is_wanted and context.disposition(task) is not NodeEffectOnTask.LOST]
+    holders = [task for task in tasks if task.is_wanted and not context.is_lost(task)]
     # Prefer a task that is serving: the newest running one may never become ready, and may be what this update fixes.
     # Of two that serve, the newer one has not proved itself, or the older one would have been stopped. An older
     # one that is leaving its node is the exception: the same pass may be stopping it.

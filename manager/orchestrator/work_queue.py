@@ -8,6 +8,7 @@ from collections import defaultdict
 from typing import Final
 
 from swarmpy.manager.store.commit import RowChange
+from swarmpy.model.absence import node_absence
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
@@ -97,7 +98,8 @@ class WorkQueue:
         assert task is not None, "a change has a row before or after"
         service_id = task.service_id
         awaited = service_id in self.updating or (service_id in self.waiting and task.place in self.waiting[service_id])
-        if awaited or service_id in self.awaiting_members or _vacates_slot(before, after):
+        is_late_result = after is not None and after.state is TaskState.COMPLETE and bool(after.desired_reason)
+        if awaited or service_id in self.awaiting_members or _vacates_slot(before, after) or is_late_result:
             self.slots[service_id].add(task.place)
         elif service_id in self.judging:
             self.slots.setdefault(service_id, set())
@@ -169,7 +171,7 @@ def affects_tasks(before: Node | None, after: Node | None) -> bool:
         return False
     if after is None:
         return True
-    liveness_changed = (before.state is NodeState.DOWN) is not (after.state is NodeState.DOWN)
+    liveness_changed = node_absence(before) != node_absence(after)
     cordon_changed = before.is_cordoned is not after.is_cordoned
     faults_changed = before.description.program_faults != after.description.program_faults
     availability_changed = before.spec.availability is not after.spec.availability

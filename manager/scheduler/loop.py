@@ -28,6 +28,7 @@ from swarmpy.manager.scheduler.explain import explain_nodes
 from swarmpy.manager.scheduler.filters import NodeRequirements, accepts_tasks
 from swarmpy.manager.scheduler.moves import plan_rebalance
 from swarmpy.manager.scheduler.nodes import NodeSet, TaskAllocation, TaskFootprint, task_footprint
+from swarmpy.manager.scheduler.only_copy import tasks_behind_other_copy
 from swarmpy.manager.scheduler.placement import (
     PlacementResult,
     TaskPlacer,
@@ -290,9 +291,12 @@ class Scheduler:
         affinities: Mapping[str, VolumeNodeAffinity],
         sharers: VolumeGroup | None,
     ) -> PlacementResult:
-        """Return nodes for the tasks that no volume transfer holds. Those that one has stopped stay with its data."""
+        """Return nodes for the tasks that wait for neither a volume transfer nor another copy of their service.
+
+        Tasks that a transfer has stopped stay with its data.
+        """
         view, now_s = self._store.view(), self._clock.now()
-        held = held_tasks(view, tasks)
+        held = tasks_behind_other_copy(view, self._node_set, requirements, tasks) or held_tasks(view, tasks)
         others = self._take(requirements, tasks, PlacementResult({}, held)) if held else tasks
         may_follow = sharers is None or not sharers.missing_data
         unbound = (task for task in others if may_follow and not (affinities and affinities[task.id].binding))
@@ -498,7 +502,7 @@ def _may_unblock_tasks(change: RowChange[Node]) -> bool:
     if before is None or after is None:
         return True
     if after.state is not NodeState.READY:
-        return before.state is not after.state
+        return (before.state, before.absence) != (after.state, after.absence)
     if (before.maintenance_step, before.is_off_mesh) != (after.maintenance_step, after.is_off_mesh):
         return True
     return (before.state, before.spec, before.description) != (after.state, after.spec, after.description)

@@ -75,7 +75,7 @@ UNAFFECTED: Final = Ruling(TaskFate.UNAFFECTED)
 
 
 def node_absence(node: Node) -> NodeAbsence | None:
-    """Return what is known about a node that is down; None for any other. Below feature level 11, no cause is stored."""
+    """Return what is known about a node that is down; None for any other. Levels below 11 store no cause."""
     if node.state is not NodeState.DOWN:
         return None
     return node.absence or NodeAbsence(since=node.updated_at)
@@ -84,6 +84,12 @@ def node_absence(node: Node) -> NodeAbsence | None:
 def may_run_tasks(node: Node | None) -> bool:
     """Return whether a node may be running tasks: it is neither removed (None) nor known to be off."""
     return node is not None and ((absence := node_absence(node)) is None or absence.cause is not AbsenceCause.OFF)
+
+
+def awaits_confirmation(spec: ServiceSpec | None, task: Task, node: Node | None) -> bool:
+    """Return whether a task's fate is AWAITS_CONFIRMATION. `spec` is None if the task's service was removed."""
+    is_only_copy = task.at_most_one if spec is None else spec.at_most_one
+    return is_only_copy and node is not None and node.state is NodeState.DOWN and _may_run(task, node)
 
 
 def rule_on_task(
@@ -109,16 +115,22 @@ def rule_on_task(
         return Ruling(TaskFate.LOST)
     if (absence := node_absence(node)) is None:
         return UNAFFECTED
-    may_run = may_run_tasks(node) and task.desired_state is not TaskState.READY  # a held task cannot have started
-    if may_run and spec.at_most_one:
+    if awaits_confirmation(spec, task, node):
         return Ruling(TaskFate.AWAITS_CONFIRMATION)
     if data is not SlotData.NONE:
         return Ruling(TaskFate.AWAITS_DATA if data is SlotData.REQUIRED else TaskFate.LOST)
-    if may_run and spec.mode.kind.is_job:
+    if not _may_run(task, node):
+        return Ruling(TaskFate.REPLACEABLE)
+    if spec.mode.kind.is_job:
         return _wait(TaskFate.AWAITS_RESULT, absence, JOB_WAIT_S, now)
-    if may_run and task.is_wanted and absence.cause is AbsenceCause.NETWORK and not is_needed:
+    if task.is_wanted and absence.cause is AbsenceCause.NETWORK and not is_needed:
         return _wait(TaskFate.AWAITS_NETWORK, absence, NETWORK_WAIT_S, now)
     return Ruling(TaskFate.REPLACEABLE)
+
+
+def _may_run(task: Task, node: Node) -> bool:
+    """Return whether a task may be running. It may have started without a report, unless it is being held."""
+    return task.occupies_node and task.desired_state is not TaskState.READY and may_run_tasks(node)
 
 
 def _wait(fate: TaskFate, absence: NodeAbsence, duration_s: float, now: float) -> Ruling:

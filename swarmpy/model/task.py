@@ -142,7 +142,8 @@ class Task(Model, frozen=True):
     The scheduler also writes `hostname`, the name that a replica with data keeps (feature level 10). The container has
     it unless its spec sets another. A hook only passes it on.
 
-    The API writes `accepts_data` when a user accepts half initialized volumes (feature level 10).
+    The API writes `accepts_data` when a user accepts half initialized volumes (feature level 10). When it removes a
+    service that allows at most one copy, it sets `at_most_one` on the tasks that may still run (feature level 11).
 
     `status_reason` and `pending_causes` hold the `Reason` values behind the status and `pending_reason`. They are empty
     below feature level 7.
@@ -197,6 +198,7 @@ class Task(Model, frozen=True):
     http_status: int = 0
     previous_http_status: int = 0
     local_restarts: LocalRestarts | None = None
+    at_most_one: bool = False
 
     @property
     def status(self) -> TaskStatus:

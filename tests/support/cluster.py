@@ -258,7 +258,9 @@ class FakeCluster:
                 availability=row.spec.availability if availability is None else availability,
                 labels=row.spec.labels if labels is None else labels,
             )
-            tx.update(NODES, msgspec.structs.replace(row, spec=spec, state=row.state if state is None else state))
+            if state not in (None, row.state):
+                row = msgspec.structs.replace(row, state=state, updated_at=self.clock.now())
+            tx.update(NODES, msgspec.structs.replace(row, spec=spec))
 
         await self.store.update(change)
 

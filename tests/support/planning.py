@@ -107,6 +107,7 @@ class PlannerHarness:
         self.workers = FakeWorkers(lambda: self.tables, lambda: self.now, script)
         self._symptoms = SymptomLog(0.0)
         self.silent_nodes: set[str] = set()
+        self.is_failing_requests = False
         self.progress: ServiceProgressTracker | None = None
 
     def fork(self) -> PlannerHarness:
@@ -196,6 +197,7 @@ class PlannerHarness:
             slot_tasks=lambda place: slots.get(place, ()),
             symptoms=self._symptoms,
             is_silent=lambda name: name in self.silent_nodes,
+            is_failing_requests=lambda _: self.is_failing_requests,
         )
         slots = self.slots(service_id)
         progress = tracker_for(service, self.progress)

@@ -17,6 +17,7 @@ from swarmpy.manager.policy.history import earlier_versions
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.model import features
+from swarmpy.model.absence import JOB_WAIT_S
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.hook import HookState
@@ -161,12 +162,37 @@ async def test_a_timeout_stops_the_command():
 async def test_a_lost_node_fails_the_hook_whatever_it_last_reported(behavior):
     async with swarm() as s, s.leader():
         s.workers.script = lambda task: TaskBehavior.SERVE if task.service_id == s.web.id else behavior
+        await s.update(replace(spec(2), release=ReleasePolicy(before_update=replace(HOOK, timeout_s=3600.0))))
+        (task,) = s.hook_tasks()
+        await s.change_node(task.node_id, state=NodeState.DOWN)
+        await s.wait(JOB_WAIT_S - 10)
+        assert s.web.hook_state is HookState.RUNNING
+        await s.wait(20)
+        assert "is down; the command may have run" in s.web.hook_run.message
+        assert [one.id for one in s.hook_tasks()] == [task.id]
+
+
+async def test_a_hook_that_succeeds_during_a_short_cut_counts():
+    async with swarm() as s, s.leader():
         await s.update(spec(2))
         (task,) = s.hook_tasks()
         await s.change_node(task.node_id, state=NodeState.DOWN)
-        await s.wait()
-        assert "is down; the command may have run" in s.web.hook_run.message
-        assert [one.id for one in s.hook_tasks()] == [task.id]
+        await s.wait(30)
+        await s.change_node(task.node_id, state=NodeState.READY)
+        await s.end_hook()
+        assert (s.web.hook_state, len(s.hook_tasks())) == (HookState.SUCCEEDED, 1)
+
+
+async def test_the_next_hook_waits_for_one_that_timed_out_on_a_silent_node():
+    async with swarm() as s, s.leader():
+        await s.update(spec(2))
+        (task,) = s.hook_tasks()
+        await s.change_node(task.node_id, state=NodeState.DOWN)
+        await s.wait(HOOK.timeout_s + 10)
+        await s.update(spec(3))
+        assert s.hook_tasks()[0].id == task.id
+        await s.wait(JOB_WAIT_S)
+        assert s.hook_tasks()[0].id != task.id
 
 
 async def test_removing_the_job_fails_the_hook_and_it_cannot_be_rerun():
@@ -255,9 +281,9 @@ async def test_no_hook_starts_once_a_pause_or_an_abort_was_accepted(action):
     async with swarm() as s:
         async with run_control_loops(Orchestrator(s.store, clock=s.clock, random_bytes=s.random)):
             await s.update(spec(2))
-        assert can_start(s.store.view(), s.web)
+        assert can_start(s.store.view(), s.web, s.clock.now())
         await s.api.control_update("web", action, "")
-        assert not can_start(s.store.view(), s.web)
+        assert not can_start(s.store.view(), s.web, s.clock.now())
 
 
 async def test_a_rollback_keeps_the_canary_of_the_failed_update_and_reports_its_lost_hook():

@@ -92,7 +92,7 @@ async def test_tasks_of_the_only_node_stay_until_another_can_take_them() -> None
             before = cluster.tasks("web")
             await cluster.change_node("a", state=NodeState.DOWN)
             await cluster.settle()
-            assert cluster.tasks("web") == before
+            assert [task for task in cluster.tasks("web") if task.node_id] == before
             await cluster.add_nodes("d")
             await cluster.settle()
             assert [task.node_id for task in cluster.running("web") if task.is_wanted] == ["d", "d"]

@@ -1,11 +1,13 @@
 """Scenarios of the orchestrator as text: tests/testdata/orchestrator/*.txt.
 
 node NAME [down|silent|drain|pause]   add or change a node; `remove-node NAME`
+node NAME cut-off|off                 it is down together with most workers; it is known to be off
+requests failing|ok                   what the reachable replicas do with their requests
 service key=value ...                 create web, or update it: mode replicas total at-once image constraint, order
                                       parallelism delay monitor ratio action, condition restart-delay attempts
                                       window, grace, check=no, volume bind max-per-node spread,
                                       canary=N|P% promote deadline max-errors hook, port=TARGET,
-                                      defaults=safe (as if order and action had been left out)
+                                      at-most-one=yes, defaults=safe (as if order and action had been left out)
 look                                  what the orchestrator would do now, not done
 plan                                  do it
 step [N]                              plan, and everyone else's work, N times; prints what was done
@@ -15,6 +17,7 @@ does PLACE.VERSION WHAT               script: serve fail complete reject never-r
                                       needs-address needs-port needs-space not-listening fails-smoke-test hang-on-stop
                                       (`*` is any); or @NODE
 end PLACE[.VERSION] STATE             the running task of a slot, or of a node, ends by itself
+report NODE STATE                     the running task on a node has ended by itself, even if it was asked to stop since
 wait SECONDS                          time passes
 lead                                  another leader takes over
 tasks                                 what there is
@@ -44,6 +47,7 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.hook import HookState
+from swarmpy.model.node import AbsenceCause, NodeAbsence
 from swarmpy.model.place import SlotId
 from swarmpy.model.release import UpdateHook
 from swarmpy.model.release_status import ReleaseAction
@@ -99,12 +103,17 @@ class Story:
     def do_node(self, name: str, what: str = "", *labels: str) -> None:
         row = self.planning.tables.get(NODES, name) or node(name)
         self.planning.silent_nodes = self.planning.silent_nodes - {name} | ({name} if what == "silent" else set())
-        state = NodeState.DOWN if what == "down" else NodeState.READY
+        cause = {"down": AbsenceCause.SILENT, "cut-off": AbsenceCause.NETWORK, "off": AbsenceCause.OFF}.get(what)
+        absence = cause and NodeAbsence(row.absence.since if row.absence else self.planning.now, cause)
+        state = NodeState.DOWN if absence else NodeState.READY
         availability = {"drain": Availability.DRAIN, "pause": Availability.PAUSE}.get(what, Availability.ACTIVE)
         spec = msgspec.structs.replace(row.spec, availability=availability)
         if labels:
             spec = msgspec.structs.replace(spec, labels=dict(label.split("=") for label in labels))
-        self.planning.tables.put(NODES, msgspec.structs.replace(row, state=state, spec=spec))
+        self.planning.tables.put(NODES, msgspec.structs.replace(row, state=state, spec=spec, absence=absence))
+
+    def do_requests(self, what: str) -> None:
+        self.planning.is_failing_requests = what == "failing"
 
     def do_remove_node(self, name: str) -> None:
         self.planning.tables.delete(NODES, name)
@@ -212,6 +221,10 @@ class Story:
         task = [t for t in running if version in ("", str(t.spec_version))][-1]
         self.planning.tables.update(TASKS, self.planning.workers.terminate(task, TaskState[state.upper()]))
 
+    def do_report(self, node_id: str, state: str) -> None:
+        (task,) = (task for task in self.planning.tasks() if task.node_id == node_id and task.occupies_node)
+        self.planning.tables.update(TASKS, self.planning.workers.terminate(task, TaskState[state.upper()]))
+
     def do_wait(self, seconds: str) -> None:
         self.planning.now += float(seconds)
 
@@ -306,6 +319,8 @@ def changed(spec: ServiceSpec, key: str, value: str) -> ServiceSpec:
         return replace(spec, release=replace(spec.release, **RELEASE_SETTINGS[key](value)))
     if key == "defaults":
         return replace(spec, omitted=OmittedSettings())
+    if key == "at-most-one":
+        return replace(spec, at_most_one=value == "yes")
     if key == "port":
         return replace(spec, endpoint=EndpointSpec(ports=(PortSpec(target=int(value), published=8080),)))
     if key == "replicas":
