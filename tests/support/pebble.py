@@ -33,6 +33,7 @@ DIRECTORY, ORDER, AUTHORIZATION = "/dir", "/my-order/", "/authZ/"
 """The prefixes of Pebble's paths."""
 
 _ENVIRONMENT: Final = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0", "PEBBLE_AUTHZREUSE": "0"}
+_BAD_NONCE: Final = {"type": "urn:ietf:params:acme:error:badNonce"}
 _RELAYED_HEADERS: Final = ("content-type", "link", "location", "replay-nonce", "retry-after")
 
 
@@ -86,6 +87,12 @@ class Pebble:
         sent = self._session.request(request.method, url, headers=request.headers, data=await request.read() or None)
         async with sent as response:
             body = await response.read()
+        if request.path == NEW_ORDER and response.ok and json.loads(body)["status"] == "ready":
+            # Despite PEBBLE_AUTHZREUSE=0, one order in a hundred reuses an authorization and needs no challenge.
+            # Clients repeat a request whose nonce is rejected, so the test gets another order instead.
+            self.orders.pop()
+            headers = {"Replay-Nonce": response.headers["Replay-Nonce"]}
+            return web.json_response(_BAD_NONCE, status=400, headers=headers, content_type="application/problem+json")
         if response.ok:
             self.accepted.append(request.path)
             for prefix in [one for one in self.after if request.path.startswith(one)]:

@@ -7,6 +7,7 @@ import pytest
 
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.store import Store
+from swarmpy.model.absence import JOB_WAIT_S
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState, RunState
 from tests.support.clock import FakeClock, run_iterations
@@ -81,7 +82,7 @@ async def test_run_keeps_its_initial_completion_count() -> None:
             assert len(cluster.tasks("web")) == 2
 
 
-async def test_a_global_job_does_not_wait_for_a_node_that_is_lost() -> None:
+async def test_a_global_job_waits_only_five_minutes_for_a_silent_node() -> None:
     async with running_store() as store:
         cluster = await new_cluster(store)
         cluster.workers.script = lambda task: TaskBehavior.SERVE if task.node_id == "c" else TaskBehavior.COMPLETE
@@ -91,6 +92,9 @@ async def test_a_global_job_does_not_wait_for_a_node_that_is_lost() -> None:
             await cluster.settle()
             assert [task.node_id for task in cluster.running("web")] == ["c"]
             await cluster.change_node("c", state=NodeState.DOWN)
+            await cluster.settle()
+            assert cluster.service("web").runs[0].is_active
+            await cluster.clock.advance(JOB_WAIT_S)
             await cluster.settle()
             (run,) = cluster.service("web").runs
             assert run.state is RunState.COMPLETE
