@@ -184,8 +184,9 @@ class Manager:
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
         recorders = (partial(track_deploys, clock), self._audit.record_changes, self._release_log_reserve)
         self._api_store = GuardedStore(self._store, (check_roles, check_changes, check_quotas), recorders)
+        tracker = self._leader_tracker
         self._dispatcher = Dispatcher(
-            self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
+            self._store, clock, lambda: tracker.leader_addr, lambda: tracker.addresses, tracker.read_barrier
         )
         self._alerts, self._alert_delivery = self._create_alert_loops()
         self._broker = LogBroker(self._dispatcher, random_bytes)
@@ -219,7 +220,7 @@ class Manager:
     @cached_property
     def _link_monitor(self) -> LinkMonitor:
         return LinkMonitor(
-            self._store, self._raft, self._clock, self._link_prober.reached_from, self._dispatcher.is_silent
+            self._store, self._raft, self._clock, self._link_prober.reached_from, self._dispatcher.is_cut_off
         )
 
     @cached_property

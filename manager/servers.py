@@ -55,7 +55,7 @@ from swarmpy.manager.analysis.loop import ReleaseAnalyzer
 from swarmpy.manager.api.adoptions import AdoptionsServicer, survey_through_tunnel
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.api.audit import AuditServicer, AuditWriter
-from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
+from swarmpy.manager.api.authorization import Authorizer, caller_name, caller_node_id, is_relayed, peer_name
 from swarmpy.manager.api.backups import BackupsServicer
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
 from swarmpy.manager.api.containers import AttachmentsServicer, ContainerAttachments
@@ -68,6 +68,7 @@ from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.api.payloads import PayloadsServicer, SecretAndConfigDataProvider
 from swarmpy.manager.api.ping import PingServicer
 from swarmpy.manager.api.raft_status import RaftStatusReporter
+from swarmpy.manager.api.relay import NodeRelayInterceptor
 from swarmpy.manager.api.restores import RestoresServicer
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
@@ -202,23 +203,13 @@ class GrpcServers:
             AuthAndErrorInterceptor(admission.authorize),
             self._create_caller_interceptor(None),
             RedactionInterceptor(),
+            NodeRelayInterceptor(self.forwarder, self.store, identity.node_id, self._caller),
             self._create_forwarding_interceptor(),
         )
         server = grpc.aio.server(interceptors=interceptors, options=options)
         self._add_control(server)
-        dispatcher = DispatcherServicer(
-            self.dispatcher,
-            self.broker,
-            self.store,
-            self.clock,
-            random_bytes=self.random_bytes,
-            peer=peer_name,
-            stats=self.stats,
-            wake=self.autoscaler.wake,
-            on_version_sample=self.analyzer.receive,
-        )
-        dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
-        images = ServiceImagesServicer(self.store, self.dispatcher.connected_nodes, peer_name)
+        dispatcher_pb2_grpc.add_DispatcherServicer_to_server(self._create_dispatcher_servicer(), server)
+        images = ServiceImagesServicer(self.store, self.dispatcher.connected_nodes, caller_name)
         service_images_pb2_grpc.add_ServiceImagesServicer_to_server(images, server)
         directory = ImageDirectoryServicer(self.store, self._caller, self.raft.read_barrier)
         swarm_images_pb2_grpc.add_ImageDirectoryServicer_to_server(directory, server)
@@ -235,7 +226,7 @@ class GrpcServers:
         access_pb2_grpc.add_TokenUseWriterServicer_to_server(self.token_uses, server)
         sso_pb2_grpc.add_SessionWriterServicer_to_server(self.session_writer, server)
         tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(self._create_tunnel_broker(), server)
-        tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.tunnels, peer_name), server)
+        tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.tunnels, caller_name), server)
         level = self.settings.feature_level
         RaftServicer(self.raft.inbound, peer_name, feature_level=level, addr=self._address).add_to(server)
         listen = self.settings.listen
@@ -304,6 +295,20 @@ class GrpcServers:
     def create_tunnel_opener(self) -> TunnelOpener:
         request, read_barrier = self._create_tunnel_broker().request, self.leader_tracker.read_barrier
         return TunnelOpener(self.tunnels, request, self.store, read_barrier, self._address, self.clock)
+
+    def _create_dispatcher_servicer(self) -> DispatcherServicer:
+        return DispatcherServicer(
+            self.dispatcher,
+            self.broker,
+            self.store,
+            self.clock,
+            random_bytes=self.random_bytes,
+            peer=caller_name,
+            is_relayed=is_relayed,
+            stats=self.stats,
+            wake=self.autoscaler.wake,
+            on_version_sample=self.analyzer.receive,
+        )
 
     def _create_tunnel_broker(self) -> TunnelBroker:
         return TunnelBroker(self.store, self.dispatcher.get_session, self.forwarder)

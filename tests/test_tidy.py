@@ -181,6 +181,7 @@ PURE: Final = (
     "manager/dispatcher/edge.py",
     "manager/dispatcher/endpoints.py",
     "manager/dispatcher/heartbeats.py",
+    "manager/dispatcher/returns.py",
     "manager/dispatcher/tracked_rows.py",
     "manager/orchestrator/progress.py",
     "manager/orchestrator/modes.py",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from swarmpy.errors import Code, SwarmError, node_removed
@@ -38,6 +39,17 @@ def caller_node_id(context: Any, local_node_id: str) -> str:
     if forwarded_for is not None and (found is None or found.role is NodeRole.MANAGER):
         return str(forwarded_for)
     return found.node_id if found is not None else local_node_id
+
+
+def caller_name(context: Any) -> CertificateSubject:
+    """Return `peer_name` with the id of the node that made the call, which differs if a manager has relayed it."""
+    peer = peer_name(context)
+    return replace(peer, node_id=caller_node_id(context, peer.node_id))
+
+
+def is_relayed(context: Any) -> bool:
+    """Return whether a manager makes a call on a node's behalf."""
+    return CALLER_KEY in dict(context.invocation_metadata()) and peer_name(context).role is NodeRole.MANAGER
 
 
 class Authorizer:
@@ -81,3 +93,5 @@ class Authorizer:
                     "each manager's node.toml, and restart it",
                 )
             raise SwarmError(Code.PERMISSION_DENIED, "only managers may make this call: run it on a manager")
+        if node.role is not name.role and is_relayed(context):  # a demoted manager still has its certificate
+            raise SwarmError(Code.PERMISSION_DENIED, "only managers may relay a node's call: use another manager")

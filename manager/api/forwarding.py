@@ -171,7 +171,7 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
         """Return the handler of `details.method`, wrapped if it may need a read barrier or forwarding."""
         handler = await continuation(details)
         method, runs = details.method, policy_of(details.method).runs
-        if handler is None or runs in (Runs.HERE, Runs.NODE):
+        if handler is None or runs in (Runs.HERE, Runs.HERE_OR_RELAYED, Runs.NODE):
             return handler
         metadata = dict(details.invocation_metadata or ())
         needs_leader = runs is Runs.LEADER or (runs is Runs.LEADER_UNLESS_STALE and STALE_KEY not in metadata)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -11,36 +12,42 @@ import structlog
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
+from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed, precondition
 from swarmpy.manager.dispatcher.assignments import TaskTemplateCache
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases, moved_nodes
-from swarmpy.manager.dispatcher.heartbeats import (
-    MAX_MISSED_AFTER_FAILOVER,
-    MAX_MISSED_HEARTBEATS,
-    HeartbeatTracker,
-    heartbeat_period,
-)
+from swarmpy.manager.dispatcher.heartbeats import OVERDUE_AFTER_PERIODS, HeartbeatTracker, heartbeat_period
+from swarmpy.manager.dispatcher.node_states import mark_down, mark_silent, resume_heartbeats, store_silences
 from swarmpy.manager.dispatcher.orphans import OrphanedTaskScanner
 from swarmpy.manager.dispatcher.rate_limiter import AssignmentRateLimiter, is_urgent
 from swarmpy.manager.dispatcher.reconnects import ReconnectTracker
+from swarmpy.manager.dispatcher.returns import ReturnTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields, role_and_member_id
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
 from swarmpy.manager.policy.probation import excused_tasks
 from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import (
+    ATTACHMENTS,
+    CLUSTERS,
+    MANAGERS,
+    NETWORKS,
+    NODES,
+    SERVICE_VERSIONS,
+    SERVICES,
+    TASKS,
+)
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.manager.volumes.image_volumes import tasks_to_resend
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import Node, client_addresses
+from swarmpy.model.node import AbsenceCause, Node, client_addresses
 from swarmpy.model.route_status import EdgeNodeStatus
-from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.states import NodeRole, NodeState, TaskState
 from swarmpy.model.task import Task
 
 log = structlog.get_logger()
@@ -52,6 +59,10 @@ HEARTBEAT_CHECK_INTERVAL_S: Final = 0.25
 STALL_THRESHOLD_S: Final = 1.0  # a check this late means that the process stalled, which also delayed the heartbeats
 
 
+async def _assume_quorum() -> None:
+    """Stand in for the read barrier of a store that has no replicas."""
+
+
 class Dispatcher:
     """Holds the sessions of all workers, on the leader. Accepts sessions only while `run` is running."""
 
@@ -61,15 +72,18 @@ class Dispatcher:
         clock: Clock,
         leader_addr: Callable[[], str] = lambda: "",
         managers: Callable[[], tuple[str, ...]] = tuple,
+        read_barrier: Callable[[], Awaitable[None]] = _assume_quorum,
     ) -> None:
         """
         Args:
             leader_addr: returns the leader's address, or an empty string if it is unknown.
             managers: returns `host:port` of all managers.
+            read_barrier: returns once a quorum has confirmed the leader, or raises SwarmError.
         """
         self._store = store
         self._clock = clock
         self._leader_addr = leader_addr
+        self._read_barrier = read_barrier
         self.managers = managers
         self.statuses = TaskStatusWriter(store, clock)
         self.endpoints = EndpointSet(store.view())
@@ -79,6 +93,7 @@ class Dispatcher:
         self.claims = VolumeClaimRecorder(store)
         self._edge = EdgeSet()
         self._heartbeats = HeartbeatTracker()
+        self._returns = ReturnTracker()
         self._rate_limiter = AssignmentRateLimiter(clock)
         self._sessions: dict[str, WorkerSession] = {}
         self._orphans = OrphanedTaskScanner(store, clock)
@@ -99,6 +114,7 @@ class Dispatcher:
                 group.create_task(self._rate_limiter.run())
                 group.create_task(self._publish_endpoints())
                 group.create_task(self._expire_heartbeats())
+                group.create_task(self._record_silences())
                 group.create_task(self._orphans.run())
                 group.create_task(self.claims.run())
         finally:
@@ -146,6 +162,10 @@ class Dispatcher:
             older.supersede(session, node, self._clock.monotonic())
         self._sessions[session.node_id] = session
         self.reconnects.record_connect(session.node_id)
+        if node.boot_id == session.boot_id:
+            self._returns.record_return(node, self.view.all(NODES), self._clock.monotonic())
+        else:
+            self._returns.stop_awaiting(node.id)
         self.claims.set_volumes(session.node_id, None)
         self.record_heartbeat(session)
         return older
@@ -167,9 +187,35 @@ class Dispatcher:
         period_s = heartbeat_period(len(self._heartbeats), session.heartbeat_period_s)
         self._heartbeats.record(session.node_id, session.last_heartbeat_s, period_s)
 
+    def record_backup_heartbeat(self, node_id: str, boot_id: str) -> None:
+        """Record a heartbeat that did not come over a session.
+
+        One without a boot id stands for a session whose worker is busy. One with a boot id only keeps the node up, if
+        it comes from the machine that runs the node's tasks.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION, the heartbeat does not count.
+        """
+        session, node = self._sessions.get(node_id), self.view.get(NODES, node_id)
+        is_expected = self._watch is not None and node_id in self._heartbeats
+        is_same_boot = node is not None and node.boot_id == boot_id != ""
+        if session is not None and not boot_id:
+            self.record_heartbeat(session)
+        elif is_expected and is_same_boot and not self._heartbeats.is_restarting(node_id):
+            self._heartbeats.record(node_id, self._clock.monotonic(), self.heartbeat_period_s)
+        else:
+            raise precondition("the node has no session with this manager")
+
     def is_silent(self, node_id: str) -> bool:
         """Return whether a node has no session or an overdue heartbeat, so that its tasks' status may be stale."""
-        return node_id not in self._sessions or self._heartbeats.is_overdue(node_id, self._clock.monotonic())
+        if (session := self._sessions.get(node_id)) is None:
+            return True
+        period_s = heartbeat_period(len(self._heartbeats), session.heartbeat_period_s)
+        return self._clock.monotonic() - session.last_heartbeat_s > OVERDUE_AFTER_PERIODS * period_s
+
+    def is_cut_off(self, node_id: str) -> bool:
+        """Return whether a node may be unable to connect to this manager: it is silent, or its session is relayed."""
+        return self.is_silent(node_id) or self._sessions[node_id].is_relayed
 
     def report_endpoints(self, node_id: str, revision: int, busy: Iterable[str]) -> None:
         """Record the endpoints revision that a node's data plane has applied, and wake the sessions waiting for it."""
@@ -194,6 +240,10 @@ class Dispatcher:
         if not self._catch_up() or session.ended is not None:
             return []
         view = self.view
+        session.awaits_other_nodes = session.node_id in self._returns.waiting and any(
+            task.state is TaskState.RUNNING and not task.is_wanted
+            for task in view.find(TASKS, "node_id", session.node_id)
+        )
         messages = list(session.take_messages(view, self.endpoints, self.watermark, self.managers()))
         if (update := session.edge.take_update(view, self._edge, view.get(NODES, session.node_id))) is not None:
             messages.append(pb.ManagerMessage(edge=update))
@@ -280,16 +330,12 @@ class Dispatcher:
         self._edge = EdgeSet(self._edge.revision + 1)
         self._edge.refresh(view)
         self.watermark = AppliedRevisionTracker()
-        self._heartbeats = HeartbeatTracker()
+        self._returns = ReturnTracker()
         self._orphans.resync(view)
         live = [node for node in view.all(NODES) if node.state is not NodeState.DOWN]
         self.reconnects.expect(node.id for node in live)
-        now_s, period_s = self._clock.monotonic(), heartbeat_period(len(live), self.spec.heartbeat_period_s)
+        self._heartbeats = resume_heartbeats(view, live, self._clock.monotonic())
         for node in live:
-            if node.is_restarting and not node.is_unconfirmed:
-                self._heartbeats.expect_restart(node.id, now_s, period_s)
-            else:
-                self._heartbeats.record(node.id, now_s, period_s, grace=MAX_MISSED_AFTER_FAILOVER)
             if node.may_serve_clients:
                 # Until it reports, a live node's data plane may still send connections anywhere.
                 self.watermark.report(node.id, 0, ())
@@ -359,7 +405,7 @@ class Dispatcher:
             is_current = session is not None and session.heartbeat_period_s == period_s
             if not is_current and not self._heartbeats.is_restarting(node_id):
                 self._end_session(node_id, SwarmError(Code.UNAVAILABLE, "the heartbeat period changed: reconnect"))
-                self._heartbeats.record(node_id, now_s, period_s, grace=MAX_MISSED_AFTER_FAILOVER)
+                self._heartbeats.expect_reconnect(node_id, now_s, period_s)
 
     def _handle_key_changes(self, commit: Commit) -> None:
         """Wake the sessions that may need to send new keys or a new root certificate."""
@@ -430,6 +476,7 @@ class Dispatcher:
 
     def _forget_node(self, node_id: str) -> None:
         self._heartbeats.forget(node_id)
+        self._returns.stop_awaiting(node_id)
         self.claims.set_volumes(node_id, None)
         self.reconnects.forget(node_id)
         self.remove_from_watermark(node_id)
@@ -460,33 +507,54 @@ class Dispatcher:
 
     async def _expire_heartbeats(self) -> None:
         while True:
-            deadline_s = self._heartbeats.next_deadline_s()
+            due_s = self._clock.monotonic() + HEARTBEAT_CHECK_INTERVAL_S
+            await self._clock.sleep(HEARTBEAT_CHECK_INTERVAL_S)
             now_s = self._clock.monotonic()
-            if deadline_s is None or deadline_s > now_s:
-                wait_s = (
-                    HEARTBEAT_CHECK_INTERVAL_S
-                    if deadline_s is None
-                    else min(HEARTBEAT_CHECK_INTERVAL_S, deadline_s - now_s)
-                )
-                await self._clock.sleep(wait_s)
-                if self._clock.monotonic() - now_s - wait_s > STALL_THRESHOLD_S:
-                    # This process stalled, so heartbeats may be waiting unread. Do not blame the nodes for that.
-                    await self._clock.sleep(self.heartbeat_period_s)
+            if now_s - due_s > STALL_THRESHOLD_S:
+                # This process stalled, so heartbeats may be waiting unread. Do not blame the nodes for that.
+                self._heartbeats.postpone(due_s, now_s)
+                await self._clock.sleep(self.heartbeat_period_s)
                 continue
-            before, expired = self._heartbeats.partitioned, self._heartbeats.pop_expired(now_s)
-            if self._heartbeats.partitioned and not before:
-                log.warning(
-                    "nodes_presumed_partitioned",
-                    nodes=self._heartbeats.partitioned,
-                    consequence="their heartbeat timeout is extended",
-                )
-            if expired:
-                # End the sessions right before the write, with no await between, so that any session seen later is a
-                # new one.
-                for node_id in expired:
-                    self._end_session(node_id, SwarmError(Code.UNAVAILABLE, "heartbeat timed out: reconnect"))
-                await self._mark_down(expired)
-                log.warning("nodes_down", nodes=expired)
+            for node_id in self._returns.release(now_s) & self._sessions.keys():
+                self._sessions[node_id].wake()
+            managers = {node.id for node in self.view.find(NODES, "group", MANAGERS)}
+            was_partitioned = bool(self._heartbeats.partitioned)
+            has_expired = bool(self._heartbeats.check(now_s, managers))
+            if self._heartbeats.partitioned and not was_partitioned:
+                count = len(self._heartbeats.partitioned)
+                log.warning("nodes_presumed_partitioned", nodes=count, consequence="their timeout is extended")
+            if has_expired and await self._has_quorum():
+                await self._mark_down(self._heartbeats.pop_expired(now_s, managers))
+
+    async def _has_quorum(self) -> bool:
+        """Return whether this manager still leads.
+
+        A leader that is cut off hears no nodes. If it proposed to mark them down and was elected again after the cut,
+        that entry would be committed.
+        """
+        try:
+            await self._read_barrier()
+        except SwarmError as error:
+            log.info("nodes_not_marked_down", reason=error.message)
+            return False
+        return True
+
+    async def _mark_down(self, causes: Mapping[str, AbsenceCause]) -> None:
+        # End the sessions right before the write, with no await between, so that any session seen later is a new one.
+        for node_id in causes:
+            self._end_session(node_id, SwarmError(Code.UNAVAILABLE, "heartbeat timed out: reconnect"))
+        if causes:
+            await self._store.update_each(list(causes), partial(mark_silent, causes, self._clock.now()))
+            log.warning("nodes_down", nodes=list(causes))
+
+    async def _record_silences(self) -> None:
+        """Store the silences once per period. A failed write only makes the next leader wait longer."""
+        while True:
+            await self._clock.sleep(self.heartbeat_period_s)
+            try:
+                await store_silences(self._store, self._heartbeats, self._clock.monotonic())
+            except SwarmError as error:
+                log.info("silences_not_stored", reason=error.message)
 
     async def update_node(self, node_id: str, level: int, **fields: object) -> None:
         """Store fields that a node reports about itself, if the cluster's feature level is at least `level`."""
@@ -506,8 +574,9 @@ class Dispatcher:
             if is_join_aborted and node is not None and node.is_off_mesh and node.role is NodeRole.WORKER:
                 tx.delete(NODES, node.id)
             else:
-                _mark_down(session.node_id, "left the cluster", now_s, tx)
+                mark_down(tx, session.node_id, "left the cluster", AbsenceCause.OFF, now_s)
 
+        self._heartbeats.forget(session.node_id)
         await self._store.update(change)
 
     async def handle_restart(self, node_id: str) -> None:
@@ -534,19 +603,6 @@ class Dispatcher:
 
         await self._store.update(write)
 
-    async def _mark_down(self, node_ids: Sequence[str]) -> None:
-        """Mark nodes DOWN, except those that have reconnected in the meantime."""
-        now_s = self._clock.now()
-
-        def write(tx: Transaction, node_id: str) -> None:
-            node = tx.get(NODES, node_id)
-            if node is not None and node_id not in self._sessions:
-                missed = f"missed {MAX_MISSED_HEARTBEATS} consecutive heartbeats"
-                was_stopped = node.is_restarting and not node.is_unconfirmed
-                _mark_down(node_id, "swarmpyd was stopped and has not returned" if was_stopped else missed, now_s, tx)
-
-        await self._store.update_each(node_ids, write)
-
 
 def _manager_addr(node: Node | None) -> str:
     return node.manager.addr if node is not None and node.manager is not None else ""
@@ -559,9 +615,3 @@ def _update_node_fields(node_id: str, level: int, fields: Mapping[str, Any]) -> 
             tx.update(NODES, msgspec.structs.replace(node, **fields))
 
     return change
-
-
-def _mark_down(node_id: str, message: str, now_s: float, tx: Transaction) -> None:
-    node = tx.get(NODES, node_id)
-    if node is not None and node.state is not NodeState.DOWN:
-        tx.update(NODES, msgspec.structs.replace(node, state=NodeState.DOWN, message=message, updated_at=now_s))

@@ -1,26 +1,47 @@
-"""Heartbeat deadlines and node failure detection. Pure: the time is an argument."""
+"""Heartbeat deadlines and node failure detection. Pure: the time is an argument.
+
+A node is down after three missed heartbeats. If most workers fall silent together, the network is the likely cause, and
+every silent node gets fifteen. With a period of 2 s, a manager M and the workers A, B and C:
+
+    last heartbeats                           down                  why
+    A at 0                                    A at 6, SILENT        one node is never a partition
+    A at 0, B at 2                            at 30, 32, NETWORK    two of three workers
+    A at 0, B at 2, M at 2                    M at 32, NETWORK      a manager is not counted, but it waits as well
+    A at 0, B at 2; B returns at 20           A at 30, SILENT       A may need longer to reconnect, but it is alone now
+    A at 0, B at 4                            A at 6, SILENT        B has not missed a heartbeat by then
+                                              B at 34, NETWORK      it fell silent before A was marked down
+    A at 0, B at 10                           at 6, 16, SILENT      two separate failures
+
+Only time under a leader counts. A new leader allows six heartbeats, because nodes have to find it first. It subtracts
+the silence that earlier leaders have recorded, so that frequent elections cannot hide a dead node.
+"""
 
 from __future__ import annotations
 
-import heapq
-from typing import Final
+import math
+from collections.abc import Container, Iterable, Set
+from typing import Final, NamedTuple
+
+from swarmpy.model.node import AbsenceCause
 
 OVERDUE_AFTER_PERIODS: Final = 1.25
 MAX_MISSED_HEARTBEATS: Final = 3
 MAX_MISSED_AFTER_FAILOVER: Final = 6
+MIN_MISSED_AFTER_FAILOVER: Final = 2
+"""Applies however long earlier leaders have waited. A node without a session sends every manager one per period."""
 MAX_TIMEOUT_FACTOR: Final = 8
 TIMEOUT_FACTOR_RESET_S: Final = 600.0
 """A node's timeout extension is reset after this long without a timeout."""
 
 MAX_MISSED_IN_PARTITION: Final = 15
-"""Missed heartbeats tolerated when most nodes go silent at once; long enough for a network switch to reboot."""
-MIN_PARTITIONED_NODES: Final = 3
+"""Missed heartbeats tolerated when most workers go silent at once; long enough for a network switch to reboot."""
+MIN_PARTITIONED_WORKERS: Final = 2
 
 RESTART_GRACE_S: Final = 60.0
 """How long a node may stay silent after its swarmpyd has announced a restart."""
 
 MAX_HEARTBEATS_PER_SECOND: Final = 250
-"""Cluster-wide limit; this rate costs about 5% of a CPU core."""
+"""Cluster-wide limit; receiving this many costs about 5% of a CPU core, and each is also acknowledged."""
 
 
 def heartbeat_period(nodes: int, configured_s: float) -> float:
@@ -28,61 +49,141 @@ def heartbeat_period(nodes: int, configured_s: float) -> float:
     return max(configured_s, float(nodes // MAX_HEARTBEATS_PER_SECOND))
 
 
+class _Expectation(NamedTuple):
+    """A node's next heartbeat. From `due_s` on, its silence is a sign of a partition; a planned silence never is."""
+
+    heard_s: float
+    period_s: float
+    due_s: float
+    deadline_s: float
+
+    @property
+    def is_restarting(self) -> bool:
+        return self.due_s == math.inf
+
+    def has_missed(self, periods: float, now_s: float) -> bool:
+        return now_s >= self.due_s + periods * self.period_s
+
+
 class HeartbeatTracker:
     """A heartbeat deadline for each node, in monotonic seconds.
-
-    Heartbeats are cheap because the heap is updated lazily.
 
     A node that returns after a timeout was overloaded rather than dead, and restarting its tasks adds load. Its timeout
     therefore doubles each time, up to eight times the normal one.
 
-    If more than half of all nodes go silent at once, they are probably partitioned from this manager and still running,
-    so they get extra time. Marking them down would move all tasks to the few remaining nodes, and stop the healthy
-    originals once the partition heals.
-
     Attributes:
-        partitioned: the number of nodes presumed partitioned as of the last `pop_expired` call; 0 if none.
+        partitioned: the nodes that fell silent together with most workers and have not returned. Those that are down
+            stay in the set until the last of them is.
     """
 
-    def __init__(self) -> None:
-        self._deadlines: dict[str, float] = {}
-        self._heap: list[tuple[float, str]] = []
-        self._queued: dict[str, float] = {}  # by node: the time of its one valid heap entry
+    def __init__(self, partitioned: Iterable[str] = ()) -> None:
+        self._expected: dict[str, _Expectation] = {}
         self._timeouts: dict[str, tuple[int, float]] = {}  # by node: consecutive timeouts, and the time of the last
-        self._last_heartbeats: dict[
-            str, tuple[float, float]
-        ] = {}  # by node: time of the last heartbeat, and its period
-        self.partitioned = 0
+        self._just_down: dict[str, float] = {}  # by node: until when it counts toward a partition
+        self.partitioned = set(partitioned)
 
     def __len__(self) -> int:
         """Return how many nodes have a deadline."""
-        return len(self._deadlines)
+        return len(self._expected)
 
-    def record(self, node_id: str, now_s: float, period_s: float, *, grace: int = MAX_MISSED_HEARTBEATS) -> None:
+    def __contains__(self, node_id: str) -> bool:
+        return node_id in self._expected
+
+    def record(self, node_id: str, now_s: float, period_s: float) -> None:
         """Record a heartbeat at `now_s` from a node that sends one every `period_s` seconds."""
-        self._last_heartbeats[node_id] = now_s, period_s
-        self._set_deadline(now_s + period_s * grace * self._timeout_factor(node_id, now_s), node_id)
+        timeout_s = MAX_MISSED_HEARTBEATS * period_s * self._timeout_factor(node_id, now_s)
+        self._expected[node_id] = _Expectation(now_s, period_s, now_s + period_s, now_s + timeout_s)
+        self._just_down.pop(node_id, None)
+        self.partitioned.discard(node_id)
 
-    def expect_restart(self, node_id: str, now_s: float, period_s: float) -> None:
-        """Give a node the restart grace period. Its silence is planned, so it is no sign of overload or a partition."""
-        self._last_heartbeats.pop(node_id, None)
-        self._set_deadline(now_s + max(RESTART_GRACE_S, MAX_MISSED_AFTER_FAILOVER * period_s), node_id)
+    def expect_reconnect(self, node_id: str, now_s: float, period_s: float, silent_s: float = 0.0) -> None:
+        """Give a node time to open a new session. Earlier leaders have already waited `silent_s` for it."""
+        heard_s = now_s - silent_s
+        deadline_s = heard_s + MAX_MISSED_AFTER_FAILOVER * period_s
+        due_s = deadline_s - (MAX_MISSED_HEARTBEATS - 1) * period_s
+        earliest_s = now_s + MIN_MISSED_AFTER_FAILOVER * period_s
+        self._expected[node_id] = _Expectation(heard_s, period_s, due_s, max(deadline_s, earliest_s))
+
+    def expect_restart(self, node_id: str, now_s: float, period_s: float, silent_s: float = 0.0) -> None:
+        """Give a node the restart grace period, of which `silent_s` has passed under earlier leaders."""
+        timeout_s = max(RESTART_GRACE_S - silent_s, MAX_MISSED_AFTER_FAILOVER * period_s)
+        self._expected[node_id] = _Expectation(now_s - silent_s, period_s, math.inf, now_s + timeout_s)
+        self.partitioned.discard(node_id)
+
+    def postpone(self, start_s: float, end_s: float) -> None:
+        """Do not count a span of time against any node, because this manager could not receive heartbeats."""
+        delay_s = end_s - start_s
+        for node_id, (heard_s, period_s, due_s, deadline_s) in self._expected.items():
+            if heard_s <= start_s:
+                self._expected[node_id] = _Expectation(
+                    heard_s + delay_s, period_s, due_s + delay_s, deadline_s + delay_s
+                )
+
+    def forget(self, node_id: str) -> None:
+        self._expected.pop(node_id, None)
+        self._timeouts.pop(node_id, None)
+        self._just_down.pop(node_id, None)
+        self.partitioned.discard(node_id)
+
+    def node_ids(self) -> list[str]:
+        """Return the nodes that have a deadline."""
+        return list(self._expected)
 
     def is_restarting(self, node_id: str) -> bool:
-        return node_id in self._deadlines and node_id not in self._last_heartbeats
+        return node_id in self._expected and self._expected[node_id].is_restarting
 
-    def is_overdue(self, node_id: str, now_s: float) -> bool:
-        """Return whether a node has missed its latest heartbeat, or is not expected to send any."""
-        if node_id not in self._last_heartbeats:
-            return True
-        heartbeat_s, period_s = self._last_heartbeats[node_id]
-        return now_s - heartbeat_s > OVERDUE_AFTER_PERIODS * period_s
+    def silences(self, now_s: float) -> dict[str, float]:
+        """Return the length of each silence that a new leader should take into account."""
+        return {
+            node_id: now_s - expected.heard_s
+            for node_id, expected in self._expected.items()
+            if now_s - expected.heard_s > OVERDUE_AFTER_PERIODS * expected.period_s
+        }
 
-    def _set_deadline(self, deadline_s: float, node_id: str) -> None:
-        self._deadlines[node_id] = deadline_s
-        queued = self._queued.get(node_id)
-        if queued is None or deadline_s < queued:
-            self._push(deadline_s, node_id)
+    def check(self, now_s: float, managers: Container[str] = ()) -> dict[str, AbsenceCause]:
+        """Update `partitioned`, and return the nodes whose time is up. Call it several times per period.
+
+        Heartbeats are out of step by up to a period. While most workers have only just missed one, nothing is decided:
+        either they are late, or the next calls find a partition.
+        """
+        self._just_down = {node_id: until_s for node_id, until_s in self._just_down.items() if now_s <= until_s}
+        if self.partitioned.isdisjoint(self._expected):
+            self.partitioned.clear()
+        waiting = {node_id: row for node_id, row in self._expected.items() if now_s >= min(row.due_s, row.deadline_s)}
+        if not waiting:
+            return {}
+        silent = {node_id for node_id, row in waiting.items() if row.has_missed(1, now_s)}
+        silent |= self._just_down.keys() | self.partitioned
+        is_partition = self._are_most_workers(silent, managers)
+        if is_partition:
+            self.partitioned = silent
+        late = {node_id for node_id, row in waiting.items() if row.has_missed(OVERDUE_AFTER_PERIODS - 1, now_s)}
+        suspected = silent | late if self._are_most_workers(silent | late, managers) else self.partitioned
+        return {
+            node_id: AbsenceCause.NETWORK if is_partition and node_id in silent else AbsenceCause.SILENT
+            for node_id, row in waiting.items()
+            if now_s >= row.deadline_s
+            if node_id not in suspected or now_s >= row.heard_s + MAX_MISSED_IN_PARTITION * row.period_s
+        }
+
+    def pop_expired(self, now_s: float, managers: Container[str] = ()) -> dict[str, AbsenceCause]:
+        """Return the result of `check`, and stop expecting heartbeats from those nodes."""
+        expired = self.check(now_s, managers)
+        for node_id in expired:
+            expected = self._expected.pop(node_id)
+            if not expected.is_restarting and node_id not in self.partitioned:
+                self._just_down[node_id] = now_s + expected.period_s
+                count, _ = self._timeouts.get(node_id, (0, 0.0))
+                self._timeouts[node_id] = count + 1, now_s
+        return expired
+
+    def _are_most_workers(self, silent: Set[str], managers: Container[str]) -> bool:
+        """Return whether enough workers are silent. Those that are restarting or were down before are not counted."""
+        count = sum(node_id not in managers for node_id in silent)
+        return count >= MIN_PARTITIONED_WORKERS and count > sum(
+            node_id not in silent and node_id not in managers and not expected.is_restarting
+            for node_id, expected in self._expected.items()
+        )
 
     def _timeout_factor(self, node_id: str, now_s: float) -> int:
         """Return the factor by which a node's timeout is extended."""
@@ -93,62 +194,3 @@ class HeartbeatTracker:
             del self._timeouts[node_id]
             return 1
         return min(MAX_TIMEOUT_FACTOR, 1 << count)
-
-    def node_ids(self) -> list[str]:
-        """Return the nodes that have a deadline."""
-        return list(self._deadlines)
-
-    def forget(self, node_id: str) -> None:
-        self._deadlines.pop(node_id, None)
-        self._timeouts.pop(node_id, None)
-        self._last_heartbeats.pop(node_id, None)
-
-    def next_deadline_s(self) -> float | None:
-        """Return the earliest time at which a node may expire; None if no node is tracked."""
-        return self._heap[0][0] if self._heap else None
-
-    def pop_expired(self, now_s: float) -> list[str]:
-        """Return, and forget, the nodes whose deadline has passed."""
-        due = []
-        while self._heap and self._heap[0][0] <= now_s:
-            queued, node_id = heapq.heappop(self._heap)
-            if self._queued.get(node_id) != queued:
-                continue
-            del self._queued[node_id]
-            deadline = self._deadlines.get(node_id)
-            if deadline is not None and deadline > now_s:
-                self._push(deadline, node_id)
-            elif deadline is not None:
-                due.append(node_id)
-        if due or self.partitioned:
-            self.partitioned = self._count_partitioned(now_s)
-        return [node_id for node_id in due if not self._extend_if_partitioned(node_id, now_s)]
-
-    def _count_partitioned(self, now_s: float) -> int:
-        """Return how many nodes went silent at once if they are a majority and `MIN_PARTITIONED_NODES` or
-        more; else 0.
-        """
-        late = sum(
-            now_s - heartbeat_s >= (MAX_MISSED_HEARTBEATS - 1) * period_s
-            for heartbeat_s, period_s in self._last_heartbeats.values()
-        )
-        return late if late >= MIN_PARTITIONED_NODES and late > len(self._last_heartbeats) / 2 else 0
-
-    def _extend_if_partitioned(self, node_id: str, now_s: float) -> bool:
-        """Extend an overdue node's deadline and return True if it seems partitioned; else record its timeout."""
-        if self.is_restarting(node_id):
-            del self._deadlines[node_id]
-            return False
-        heartbeat_s, period_s = self._last_heartbeats[node_id]
-        last_s = heartbeat_s + MAX_MISSED_IN_PARTITION * period_s
-        if self.partitioned and now_s < last_s:
-            self._set_deadline(min(now_s + period_s, last_s), node_id)
-            return True
-        del self._deadlines[node_id], self._last_heartbeats[node_id]
-        count, _ = self._timeouts.get(node_id, (0, 0.0))
-        self._timeouts[node_id] = count + 1, now_s
-        return False
-
-    def _push(self, deadline_s: float, node_id: str) -> None:
-        self._queued[node_id] = deadline_s
-        heapq.heappush(self._heap, (deadline_s, node_id))

@@ -14,7 +14,7 @@ import structlog
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, invalid, node_removed, precondition
+from swarmpy.errors import Code, SwarmError, invalid, node_removed
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.hostnames import record_hostname
@@ -60,7 +60,7 @@ class StatsReceiver(Protocol):
 
 
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
-    """Serves the Dispatcher service. `peer` identifies the caller by its certificate.
+    """Serves the Dispatcher service. `peer` identifies the calling node, also if its call `is_relayed`.
 
     Without `stats`, workers are not asked for stats reports. `wake` gets the services for which clients are waiting,
     and `on_version_sample` the encoded requests by version.
@@ -75,6 +75,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         *,
         random_bytes: RandomBytes,
         peer: Callable[[Context], CertificateSubject],
+        is_relayed: Callable[[Context], bool] = lambda _: False,
         stats: StatsReceiver | None = None,
         on_version_sample: Callable[[bytes], None] | None = None,
         wake: Callable[[Iterable[str]], None] | None = None,
@@ -85,6 +86,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._clock = clock
         self._random_bytes = random_bytes
         self._peer = peer
+        self._is_relayed = is_relayed
         self._stats = stats
         self._on_version_sample = on_version_sample
         self._wake = wake
@@ -94,7 +96,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         """Serve one worker until it disconnects, a newer session replaces this one, or this manager ends it."""
         name = self._peer(context)
         hello = await _read_hello(request_iterator)
-        session = await self._open_session(name, hello, source_address(context.peer()))
+        session = await self._open_session(name, hello, context)
         try:
             await context.write(self._welcome(session, name))
             if self._stats is not None:
@@ -109,18 +111,15 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             raise session.ended
 
     async def Beat(self, request: pb.BeatRequest, context: Any) -> pb.BeatResponse:  # noqa: N802  # gRPC's name
-        """Record an out-of-band heartbeat from a worker whose session stream is blocked at either end."""
-        session = self._dispatcher.get_session(self._peer(context).node_id)
-        if session is None:
-            raise precondition("the node has no session with this manager")
-        self._dispatcher.record_heartbeat(session)
+        """Record an out-of-band heartbeat from a worker whose session is blocked, or not open yet."""
+        self._dispatcher.record_backup_heartbeat(self._peer(context).node_id, request.boot_id)
         return pb.BeatResponse()
 
     async def AnnounceRestart(self, request: pb.AnnounceRestartRequest, context: Any) -> pb.AnnounceRestartResponse:  # noqa: N802  # gRPC's name
         await self._dispatcher.handle_restart(self._peer(context).node_id)
         return pb.AnnounceRestartResponse()
 
-    async def _open_session(self, name: CertificateSubject, hello: pb.Hello, source: str) -> WorkerSession:
+    async def _open_session(self, name: CertificateSubject, hello: pb.Hello, context: Any) -> WorkerSession:
         if not hello.protocol_min <= PROTOCOL <= hello.protocol_max:
             raise SwarmError(
                 Code.NOT_SUPPORTED,
@@ -142,7 +141,9 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             boot_id=hello.boot_id,
             templates=self._dispatcher.templates,
             supports_tunnels=hello.supports_tunnels,
+            is_relayed=self._is_relayed(context),
         )
+        source = "" if session.is_relayed else source_address(context.peer())  # a follower's address is not the node's
         older = self._dispatcher.register(session)
         if older is not None:
             # The old stream may be blocked writing to a dead peer and end much later.
@@ -180,6 +181,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             cluster_id=name.cluster_id,
             managers=self._dispatcher.managers(),
             data_path_port=self._dispatcher.spec.data_path_port,
+            acks_heartbeats=True,
+            is_relayed=session.is_relayed,
         )
         return pb.ManagerMessage(welcome=welcome)
 
@@ -207,7 +210,9 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
 
     async def _handle_message(self, session: WorkerSession, message: pb.WorkerMessage) -> None:
         kind = message.WhichOneof("message")
-        if kind == "status":
+        if kind == "heartbeat" and message.heartbeat.wants_ack:
+            session.acknowledge_heartbeat()
+        elif kind == "status":
             await self._queue_reports(session, message.status.sequence, message.status.reports)
         elif kind == "endpoints_applied":
             applied = message.endpoints_applied
@@ -309,6 +314,7 @@ def _register_node(
             former_hostnames=record_hostname(tx, node, stored.hostname),
             state=NodeState.READY,
             message="",
+            absence=None,
             addr=hello.addr,
             data_addr=hello.data_addr,
             boot_id=hello.boot_id,

@@ -56,6 +56,7 @@ class WorkerSession:
         boot_id: str = "",
         templates: TaskTemplateCache | None = None,
         supports_tunnels: bool = False,
+        is_relayed: bool = False,
     ) -> None:
         """
         Args:
@@ -63,6 +64,7 @@ class WorkerSession:
             managers: the manager addresses sent in the welcome message.
             boot_id: the boot id of the worker's machine.
             templates: the template cache shared with other sessions.
+            is_relayed: the stream comes through a follower.
         """
         self.session_id = session_id
         self.node_id = node_id
@@ -70,7 +72,9 @@ class WorkerSession:
         self.wants_endpoints = wants_endpoints
         self.boot_id = boot_id
         self.supports_tunnels = supports_tunnels
+        self.is_relayed = is_relayed
         self.last_heartbeat_s = 0.0
+        self.awaits_other_nodes = False  # holds back assignments; see `returns.py`
         self.ended: SwarmError | None = None
         self.edge = EdgeSubscription()
         self._assignments = AssignmentTracker(node_id, templates or TaskTemplateCache())
@@ -84,6 +88,7 @@ class WorkerSession:
         self._drain_sent: tuple[int, tuple[str, ...]] | None = None
         self._acknowledged = 0
         self._ack_sent = 0
+        self._owes_heartbeat_ack = False
         self._stats_period_s = self._stats_period_sent_s = 0.0
         self._sampling_sent = False
         self._subscriptions: deque[pb.LogSubscription] = deque()
@@ -116,6 +121,10 @@ class WorkerSession:
     def acknowledge(self, sequence: int) -> None:
         """Note that the status batches up to `sequence` are committed."""
         self._acknowledged = max(self._acknowledged, sequence)
+        self._wake.set()
+
+    def acknowledge_heartbeat(self) -> None:
+        self._owes_heartbeat_ack = True
         self._wake.set()
 
     def request_stats(self, period_s: float) -> None:
@@ -246,11 +255,14 @@ class WorkerSession:
 
         Consume the iterator without awaiting, so that all messages come from the same view.
         """
+        if self._owes_heartbeat_ack:
+            self._owes_heartbeat_ack = False
+            yield pb.ManagerMessage(heartbeat_ack=pb.Heartbeat())
         if self._acknowledged > self._ack_sent:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))
         yield from self._log_settings_messages(view)  # first, since new tasks need the default log driver
-        if not self._holds_tasks:
+        if not self._holds_tasks and not self.awaits_other_nodes:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
                 yield pb.ManagerMessage(assignments=assignments)
             self._wake_if_pending()  # the rest is built after this has been sent

@@ -1,7 +1,7 @@
 """Moves leadership to a manager that reaches more of the others, while a link between two managers is cut.
 
 Raft keeps a leader for as long as it has a majority. A manager that has lost only its link to that leader then knows of
-no leader: it serves no call, and its node has no session and is marked down. With the link between 1 and 3 cut:
+no leader: it serves no call, and its node's session has to be relayed. With the link between 1 and 3 cut:
 
     manager   reaches
     1         1 2       the leader, which asks because 3 is silent
@@ -12,8 +12,8 @@ Each transfer reaches strictly more managers, so the transfers terminate. The le
 Raft's heartbeats: a manager with a stalled disk responds to every probe, and would be silent under any leader.
 
 A link counts only if both ends can connect. Behind a one-way firewall, a manager responds to the leader's Raft messages
-but cannot call it, and the only sign is that its node has no session. A manager that the leader cannot ask is presumed
-able to connect, so with several one-way links only `TRANSFER_PAUSE_S` limits the transfers.
+but cannot call it, and the only sign is that its node has no direct session. A manager that the leader cannot ask is
+presumed able to connect, so with several one-way links only `TRANSFER_PAUSE_S` limits the transfers.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class LinkMonitor:
     """The leader's loop. One object serves all of a manager's terms, so that the pause outlasts a transfer.
 
     Args:
-        is_silent: returns whether the node with this id has no session or an overdue heartbeat.
+        is_silent: returns whether the node with this id has no direct session or an overdue heartbeat.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.history import DeployRecord, HistoryEntry
 from swarmpy.model.join_token import LimitedJoinToken
 from swarmpy.model.network import Network
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, NodeSilences
 from swarmpy.model.payloads import Payload
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service, ServiceVersion
@@ -347,3 +347,6 @@ STAGED_SERVICES: Final[Table[StagedService]] = Table(
     is_derived=True,
 )
 ADOPTIONS: Final[Table[Adoption]] = Table(34, "adoptions", "adoption", Adoption, Scope.ADMIN, features.ADOPTIONS)
+NODE_SILENCES: Final[Table[NodeSilences]] = Table(
+    35, "node_silences", "record of silent nodes", NodeSilences, Scope.ADMIN, features.NODE_ABSENCES
+)

@@ -1,10 +1,13 @@
 """Time to start 20,000 tasks on 1,000 workers, and for the workers to reconnect after the manager is killed.
 
-    python -m scripts.bench scale [--workers 1000] [--tasks 20000] [--rounds 5]
+    python -m scripts.bench scale [--workers 1000] [--tasks 20000] [--rounds 5] [--outage SECONDS]
 
 The workers are simulated in one other process (`scripts.bench.fleet`). Certificates, mutual TLS, sessions and the task
 runner are real, but tasks start no processes and there is no data plane. The single manager is real, and its node runs
 no tasks.
+
+With `--outage`, it instead has three managers, and suspends the workers' process for that long, so that all workers
+fall silent and return at the same moment. It fails if there is an election, or if more than one task is replaced.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ import os
 import signal
 import sys
 import time
+from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
@@ -35,6 +39,8 @@ REGISTER_TARGET_S: Final = 10.0
 TASKS_TARGET_S: Final = 20.0
 LONG_TIMEOUT_S: Final = 1000.0
 CALL_TIMEOUT_S: Final = 60.0
+SETTLE_S: Final = 20.0
+"""Longer than the heartbeat timeout of 1,000 workers, so that a node that is wrongly marked down shows."""
 
 
 class FleetProcess:
@@ -171,13 +177,54 @@ async def measure(workers: int, tasks: int, rounds: int, options: list[str]) -> 
     report("scale_tasks", median(ran), None, "s", tasks=tasks, target=TASKS_TARGET_S)
 
 
+async def measure_outage(workers: int, tasks: int, outage_s: float, options: list[str]) -> bool:
+    """Report the effects of an outage of all workers, and return whether they are acceptable."""
+    async with Cluster(managers=3, options=[*STOP_TASKS, *options]) as cluster, simulated_workers() as fleet:
+        client = (await cluster.leader()).client
+        token = await client.cluster.join_tokens()
+        await fleet.run_command("join", workers, token.tokens.worker, token.addr)
+        await fleet.run_command("connected")
+        await client.services.create(spread_spec("many", tasks), timeout_s=CALL_TIMEOUT_S)
+        await fleet.run_command("started", tasks)
+        await asyncio.sleep(SETTLE_S)
+        before = {task.id for task in await client.tasks.list(timeout_s=CALL_TIMEOUT_S)}
+        term = (await client.cluster.consensus(timeout_s=CALL_TIMEOUT_S)).term
+        os.kill(fleet.pid, signal.SIGSTOP)
+        try:
+            await asyncio.sleep(outage_s)
+            nodes = await client.nodes.list(timeout_s=CALL_TIMEOUT_S)
+        finally:
+            os.kill(fleet.pid, signal.SIGCONT)
+        returned_s = await fleet.run_command("connected")
+        await asyncio.sleep(SETTLE_S)
+        after = await client.tasks.list(timeout_s=CALL_TIMEOUT_S)
+        elections = (await client.cluster.consensus(timeout_s=CALL_TIMEOUT_S)).term - term
+    causes = Counter(node.absence.cause.value for node in nodes if node.absence is not None)
+    created, stopped = {task.id for task in after} - before, before - {task.id for task in after if task.is_wanted}
+    rows: list[Row] = [
+        *((f"nodes marked down, cause {cause}", count) for cause, count in sorted(causes.items())),
+        ("seconds until all sessions reopened", returned_s),
+        ("tasks created", len(created)),
+        ("original tasks stopped", len(stopped)),
+        ("elections", elections),
+    ]
+    print_table([f"{workers} workers with {tasks} tasks, silent for {outage_s:g} s", "result"], rows)
+    report("scale_outage", returned_s, None, "s", workers=workers, replaced=len(created), elections=elections)
+    return not elections and len(created) <= 1 and len(stopped) <= 1
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--workers", type=int, default=1000)
     parser.add_argument("--tasks", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--option", action="append", default=[], help="extra option for swarmpyd (repeatable)")
+    parser.add_argument(
+        "--outage", type=float, metavar="SECONDS", help="measure an outage; over 60 to mark 1,000 nodes down"
+    )
     given = parser.parse_args()
+    if given.outage is not None:
+        return 0 if asyncio.run(measure_outage(given.workers, given.tasks, given.outage, given.option)) else 1
     asyncio.run(measure(given.workers, given.tasks, given.rounds, given.option))
     return 0
 

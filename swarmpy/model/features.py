@@ -262,6 +262,9 @@ NODE_ABSENCES: Final = 11
 LOCAL_RESTARTS: Final = 11
 """Minimum feature level for recording the restarts that a node has made without managers."""
 
+RELAYED_SESSIONS: Final = 11
+"""Minimum feature level for a follower to relay a node's session, heartbeats and tunnels to the leader."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -56,6 +56,7 @@ class Capability(enum.StrEnum):
     SECRET_VARIABLES: secrets as environment variables, which earlier releases would mount as files.
     KEPT_HOSTNAMES: giving a task the hostname of its replica, which earlier releases would ignore.
     ADOPTION: reporting what other engines' containers use, and taking over a Compose project.
+    BACKUP_HEARTBEATS: sending heartbeats through every manager while it has no session, so a new leader hears it soon.
     MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
@@ -88,6 +89,7 @@ class Capability(enum.StrEnum):
     PROJECT_FILES = "project-files"
     SECRET_VARIABLES = "secret-variables"
     ADOPTION = "adoption"
+    BACKUP_HEARTBEATS = "backup-heartbeats"
 
 
 class Platform(Model, frozen=True):
@@ -213,6 +215,19 @@ class NodeAbsence(Model, frozen=True):
 
     since: float = 0.0
     cause: AbsenceCause = AbsenceCause.SILENT
+
+
+class NodeSilences(Model, frozen=True):
+    """The leader's record of the nodes that are silent but not yet down, from which the next leader continues.
+
+    `silent_s` is the time for which leaders have not heard from each node. `partitioned` has the nodes that fell silent
+    together with most workers.
+    """
+
+    id: str
+    version: int = 0
+    silent_s: dict[str, float] = {}
+    partitioned: tuple[str, ...] = ()
 
 
 class Node(Model, frozen=True):

@@ -30,6 +30,7 @@ class Runs(enum.Enum):
     """Where a call to a manager is executed."""
 
     HERE = enum.auto()  # at once; the handler itself waits for a quorum or finds the leader, if it needs to
+    HERE_OR_RELAYED = enum.auto()  # here, or on the leader for a node that cannot reach it; the handler asks who called
     READ = enum.auto()  # here, after a read barrier unless the caller accepts a stale read
     LEADER = enum.auto()  # writes, and reads of state that only the leader has
     LEADER_UNLESS_STALE = enum.auto()  # reads that are more complete on the leader
@@ -274,12 +275,12 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "Init Join Leave StopTasks ForceNewCluster Unlock Reconnect Restore": replace(_CHANGE_NODE, user_port=False),
     },
     # Calls between nodes. Those that workers may make must limit each worker to what its own tasks need.
-    "Dispatcher": {"Session Beat AnnounceRestart": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "Dispatcher": {"Session Beat AnnounceRestart": _between_nodes(Runs.HERE_OR_RELAYED, Nodes.ALL)},
     "CA": {"RenewCertificate": _between_nodes(Runs.HERE, Nodes.ALL)},
-    "ServiceImages": {"InUse Expired": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "ServiceImages": {"InUse Expired": _between_nodes(Runs.LEADER, Nodes.ALL)},
     "ImageDirectory": {"LocateImage AuthorizeRead ReportBlobs": _between_nodes(Runs.LEADER, Nodes.ALL)},
     "ImagePeer": {"ReadBlob": _between_nodes(Runs.HERE, Nodes.NONE)},  # served by workers, not by managers
-    "Tunnels": {"SendResponses ReceiveRequests": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "Tunnels": {"SendResponses ReceiveRequests": _between_nodes(Runs.HERE_OR_RELAYED, Nodes.ALL)},
     "Payloads": {"GetPayload": _between_nodes(Runs.READ, Nodes.ALL)},
     "Attachments": {"Attach KeepAttached": _between_nodes(Runs.LEADER, Nodes.ALL)},
     "Membership": {"JoinManagers LeaveManagers AdmitNode": _between_nodes(Runs.LEADER, Nodes.MANAGERS)},

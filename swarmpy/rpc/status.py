@@ -31,6 +31,11 @@ CREDENTIAL_KEY: Final = "swarmpy-credential"
 """The metadata key for the credential of the user for whom a manager is to run a call (see `user_tokens`)."""
 SOURCE_KEY: Final = "swarmpy-source"
 """The metadata key for that user's network address."""
+RELAY_KEY: Final = "swarmpy-relay"
+"""The metadata key for the address of a leader that a node cannot reach. A follower of that leader relays the call."""
+ANY_LEADER: Final = "any"
+TO_ANY_LEADER: Final = ((RELAY_KEY, ANY_LEADER),)
+"""The metadata of a node's call that any follower is to relay."""
 
 MAX_DETAILS_BYTES: Final = 2000  # a status may take 8 KiB, and percent-encoding can triple each byte
 _MAX_TEXT_BYTES: Final = 7000  # of those 8 KiB, for the encoded message and the problems together

@@ -112,7 +112,7 @@ class ClusterComponents:
         if runtime.networks is not None:
             runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)
         dial = partial(self.credentials.dial, ping_s=PING_S)
-        self._tunnels = TunnelRunner(dial, api, self._report_tunnel)
+        self._tunnels = TunnelRunner(dial, api, self._report_tunnel, relay_to=self._relay_to)
         tasks_dir = self._node_env.state_dir / "tasks"
         measure = partial(measure_consumers, runtime.runner, tasks_dir, runtime.containers, runtime.processes)
         self._disk_consumers = DiskConsumerFinder(measure, clock)
@@ -244,6 +244,9 @@ class ClusterComponents:
 
     def _report_security(self, security: NodeSecurity) -> None:
         self.session.report_security(security)
+
+    def _relay_to(self, address: str) -> str:
+        return self.session.relay_to(address)
 
     def _report_tunnel(self, result: TunnelResult) -> None:
         self.session.report_tunnel(result)

@@ -17,7 +17,7 @@ from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
 from swarmpy.linux.systemd import is_machine_shutting_down
 from swarmpy.rpc.dial import PING_S, manager_channel
-from swarmpy.rpc.status import to_error
+from swarmpy.rpc.status import TO_ANY_LEADER, to_error
 from swarmpy.security.identity import Identity
 
 # Together they stay below the 10 s after which the supervisor kills the worker.
@@ -62,12 +62,13 @@ async def _tasks_keep_running(state_dir: Path) -> bool:
 
 
 async def _notify(identity: Identity, address: str, clock: Clock, deadline_s: float) -> str:
-    """Send the notice to one manager until it accepts, which only the leader does. Return the last error, or ""."""
+    """Send the notice to one manager until the leader has accepted it. Return the last error, or ""."""
     while True:
         async with manager_channel(identity, address, PING_S) as channel:
             try:
                 stub = dispatcher_pb2_grpc.DispatcherStub(channel)
-                await stub.AnnounceRestart(pb.AnnounceRestartRequest(), timeout=deadline_s - clock.monotonic())
+                timeout_s = deadline_s - clock.monotonic()
+                await stub.AnnounceRestart(pb.AnnounceRestartRequest(), timeout=timeout_s, metadata=TO_ANY_LEADER)
             except grpc.aio.AioRpcError as error:
                 is_older_release = error.code() is grpc.StatusCode.UNIMPLEMENTED
                 if is_older_release or clock.monotonic() + _RETRY_DELAY_S >= deadline_s:

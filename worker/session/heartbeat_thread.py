@@ -12,6 +12,7 @@ import structlog
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
+from swarmpy.rpc.status import TO_ANY_LEADER
 from swarmpy.worker.concurrency.timers import Timer, Timers
 
 HUNG_AFTER_S: Final = 60.0
@@ -74,7 +75,8 @@ class HeartbeatThread:
                 continue
             channel = channel or self._connect()
             try:
-                dispatcher_pb2_grpc.DispatcherStub(channel).Beat(pb.BeatRequest(), timeout=self._period_s)
+                stub = dispatcher_pb2_grpc.DispatcherStub(channel)
+                stub.Beat(pb.BeatRequest(), timeout=self._period_s, metadata=TO_ANY_LEADER)
             except grpc.RpcError:
                 continue  # the session reports real failures later; older releases lack this RPC
         if channel is not None:

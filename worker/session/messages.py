@@ -131,7 +131,7 @@ def goodbye(*, is_join_aborted: bool = False) -> pb.WorkerMessage:
 
 
 def heartbeat() -> pb.WorkerMessage:
-    return pb.WorkerMessage(heartbeat=pb.Heartbeat())
+    return pb.WorkerMessage(heartbeat=pb.Heartbeat(wants_ack=True))
 
 
 def endpoints_applied(revision: int, busy: Iterable[str]) -> pb.WorkerMessage:

@@ -2,6 +2,8 @@
 
 Tasks keep running without a session. Each session starts with all statuses and a complete set of assignments, so only
 unacknowledged statuses carry over from the previous one.
+
+A node that cannot connect to the leader has a follower relay its session, until the direct path works again.
 """
 
 from __future__ import annotations
@@ -17,8 +19,9 @@ import grpc
 import grpc.aio
 import structlog
 
+from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.api.v1 import dispatcher_pb2_grpc
+from swarmpy.api.v1 import dispatcher_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
@@ -31,13 +34,14 @@ from swarmpy.model.volume_copy import VolumeReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.dial import PING_S
-from swarmpy.rpc.status import connect_failure_reason, to_error
+from swarmpy.rpc.status import RELAY_KEY, connect_failure_reason, to_error
 from swarmpy.worker.assignments import AssignmentChanges, AssignmentReferences, diff, resolve
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.logs.catalog import LogCatalog
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.logs.subscriptions import LogSubscriptions
 from swarmpy.worker.session import messages
+from swarmpy.worker.session.backup_heartbeats import BackupHeartbeats
 from swarmpy.worker.session.dns_queries import SessionDnsQueries
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 from swarmpy.worker.session.heartbeat_thread import HeartbeatThread
@@ -55,6 +59,8 @@ RETRY_CAP_S: Final = 4.0
 # thousand workers reconnect, and giving up early only adds to its load.
 OPEN_TIMEOUT_S: Final = 15.0
 SETTLED_AFTER_S: Final = 1.0
+DIRECT_PROBE_INTERVAL_S: Final = 10.0
+"""The mean time between a relayed node's attempts to reach the leader."""
 MAX_PING_INTERVAL_S: Final = 20.0
 """Longest ping interval. A new leader may use a shorter heartbeat period, and must be found before it expires."""
 _log = structlog.get_logger()
@@ -77,15 +83,26 @@ def ping_interval_s(heartbeat_s: float) -> float:
     return min(max(PING_S, heartbeat_s), MAX_PING_INTERVAL_S)
 
 
+class ManagerUnreachableError(SwarmError):
+    """No connection to a manager could be opened."""
+
+    def __init__(self, address: str, reason: str) -> None:
+        super().__init__(Code.UNAVAILABLE, f"the manager at {address} cannot be reached: {reason}")
+
+
 class ManagerSelector:
     """Picks managers round-robin, but follows a leader redirect first.
 
     The known addresses may all be stale, so addresses returned by a follower are added to the candidates.
+
+    Attributes:
+        unreachable_leader: the leader that a follower has named and that this node could not connect to. Its followers
+            are asked to relay the session. An election clears it, so that nodes try each new leader directly.
     """
 
     def __init__(self) -> None:
         self._index = self._failures = 0
-        self._redirect = self._current = ""
+        self._redirect = self._current = self._leader = self.unreachable_leader = ""
         self._discovered: tuple[str, ...] = ()
 
     def next(self, managers: Sequence[str]) -> str:
@@ -112,7 +129,11 @@ class ManagerSelector:
                 self._index = managers.index(self._current) + 1
         self._redirect = ""
         if isinstance(error, NotLeaderError):
-            self._redirect, self._discovered = error.leader, error.managers
+            self._leader, self._discovered = error.leader, error.managers
+            if error.leader != self.unreachable_leader:  # otherwise this follower cannot relay, but the next one may
+                self._redirect, self.unreachable_leader = error.leader, ""
+        elif self._current == self._leader:
+            self.unreachable_leader = self._leader if isinstance(error, ManagerUnreachableError) else ""
         self._failures = 0 if settled else self._failures + 1
         rounds, rest = divmod(self._failures, len(self._candidates(managers)))
         return rounds if not rest else 0
@@ -172,6 +193,9 @@ class Session:
         self._stats: SessionStatsReporter | None = None
         self._versions: VersionCountsReporter | None = None
         self._moved_to: tuple[str, ...] = ()
+        self._selector = ManagerSelector()
+        self._dialed = self._relayed_leader = ""
+        self._backup = BackupHeartbeats(self._other_managers, introduction.boot_id, clock)
         self.managers = tuple(managers)
         self.connected_to = ""
         self.channel: grpc.aio.Channel | None = None
@@ -186,7 +210,17 @@ class Session:
         When a session ends, every manager is tried without delay, following leader redirects first. After a failed
         round, back off for up to 100 ms, growing to at most 4 s.
         """
-        selector = ManagerSelector()
+        await race(self._reconnect(dialer), self._backup.run(lambda address: dialer.dial(address, self._ping_s)))
+
+    def relay_to(self, address: str) -> str:
+        """Return the follower that relays the session to the manager at `address`, or else an empty string."""
+        return self.connected_to if address == self._relayed_leader else ""
+
+    def _other_managers(self) -> list[str]:
+        return [address for address in self.managers if address != self._dialed]
+
+    async def _reconnect(self, dialer: Dialer) -> None:
+        selector = self._selector
         while not self._left:
             address = selector.next((*self.managers, *self._moved_to))
             started_s, before = self._clock.monotonic(), self.sessions
@@ -258,22 +292,27 @@ class Session:
         """Run one session with the manager at `address` and return the error that ended it."""
         self._is_outdated = False
         description = await self._hello_info.describe()
-        channel = dialer.dial(address, self._ping_s)
+        channel, self._dialed = dialer.dial(address, self._ping_s), address
+        leader = self._selector.unreachable_leader
         try:
-            call: SessionCall = dispatcher_pb2_grpc.DispatcherStub(channel).Session()
+            metadata = ((RELAY_KEY, leader),) if leader else None
+            call: SessionCall = dispatcher_pb2_grpc.DispatcherStub(channel).Session(metadata=metadata)
             try:
                 welcome = await self._open(call, description)
                 self.connected_to, self.channel, self._moved_to = address, channel, ()
+                self._relayed_leader = self._selector.unreachable_leader = leader if welcome.is_relayed else ""
+                self._backup.on_session_start(welcome.heartbeat_period_s, acks_heartbeats=welcome.acks_heartbeats)
                 self.sessions += 1
                 self._callbacks.opened()
-                _log.info("session_opened", manager=address, session=welcome.session_id)
-                return await self._serve(call, welcome)
+                _log.info("session_opened", manager=address, session=welcome.session_id, is_relayed=welcome.is_relayed)
+                return await self._serve(call, welcome, dialer)
             finally:
                 self.connected_to, self.channel = "", None
+                self._backup.on_session_end()
                 call.cancel()
         except grpc.RpcError as error:
             if (reason := connect_failure_reason(error)) is not None:
-                return SwarmError(Code.UNAVAILABLE, f"the manager at {address} cannot be reached: {reason}")
+                return ManagerUnreachableError(address, reason)
             return to_error(error)
         except TimeoutError:
             return SwarmError(Code.UNAVAILABLE, f"the manager at {address} did not respond within {OPEN_TIMEOUT_S:g} s")
@@ -282,7 +321,20 @@ class Session:
         except ValueError as error:
             return SwarmError(Code.CORRUPT, f"the manager at {address} sent an invalid message: {error}")
         finally:
+            self._dialed = ""
             await channel.close()
+
+    async def _leave_relay(self, dialer: Dialer) -> None:
+        """Restart a relayed session once the leader can be reached. Return at once if the session is direct."""
+        while self._selector.unreachable_leader:
+            await self._clock.sleep(self._rng.uniform(0.5, 1.5) * DIRECT_PROBE_INTERVAL_S)
+            async with dialer.dial(self._relayed_leader, self._ping_s) as channel:
+                try:
+                    await node_pb2_grpc.HealthStub(channel).Check(node_pb2.HealthRequest(), timeout=PING_S)
+                except grpc.RpcError:
+                    continue
+            self._selector.unreachable_leader = ""
+            self.restart("the leader can be reached directly")
 
     async def _open(self, call: SessionCall, description: NodeDescription) -> pb.Welcome:
         self._endpoints.on_session_start()
@@ -317,7 +369,7 @@ class Session:
         self._callbacks.data_path_port(welcome.data_path_port)
         return welcome
 
-    async def _serve(self, call: SessionCall, welcome: pb.Welcome) -> SwarmError:
+    async def _serve(self, call: SessionCall, welcome: pb.Welcome, dialer: Dialer) -> SwarmError:
         outbox = Outbox(self._runner.reports, self._timers, heartbeat_s=welcome.heartbeat_period_s)
         outbox.open()
         self._outbox = outbox
@@ -331,7 +383,7 @@ class Session:
         if self._edge is not None:
             outbox.edge(self._edge)
         try:
-            async with self._backup_heartbeats(welcome.heartbeat_period_s), asyncio.TaskGroup() as group:
+            async with self._heartbeat_thread(welcome.heartbeat_period_s), asyncio.TaskGroup() as group:
                 subscriptions = LogSubscriptions(self._logs, self._runner.is_live, outbox.put_chunk, group)
                 self._subscriptions = subscriptions
                 catalog, node_id = LogCatalog(self._logs, self._runner.service_tasks), self._hello_info.node_id
@@ -341,8 +393,10 @@ class Session:
                 take, send = self._take_version_counts, outbox.put_version_counts
                 self._versions = VersionCountsReporter(take, send, self._clock, group)
                 writer = group.create_task(_write(call, outbox))
+                prober = group.create_task(self._leave_relay(dialer))
                 ended = await self._read_all(call)
                 writer.cancel()
+                prober.cancel()
                 subscriptions.close()
                 self._log_requests.close()
                 self._dns_queries.close()
@@ -354,7 +408,7 @@ class Session:
             self._log_requests = None
             outbox.close()
 
-    def _backup_heartbeats(self, period_s: float) -> contextlib.AbstractAsyncContextManager[object]:
+    def _heartbeat_thread(self, period_s: float) -> contextlib.AbstractAsyncContextManager[object]:
         """Return a context manager that runs the backup heartbeat thread, if one is configured."""
         if self._dial_blocking is None:
             return contextlib.nullcontext()
@@ -380,6 +434,8 @@ class Session:
                 self._endpoints.forward(message.endpoints.update)
             case "drain":
                 self._runner.drain(message.drain.settled, message.drain.busy)
+            case "heartbeat_ack":
+                self._backup.on_ack()
             case "status_ack":
                 self._runner.reports.acknowledge(message.status_ack.sequence)
             case "log_subscription":

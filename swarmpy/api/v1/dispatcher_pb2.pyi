@@ -24,12 +24,17 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class BeatRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    BOOT_ID_FIELD_NUMBER: _builtins.int
+    boot_id: _builtins.str
+    """if it is empty, the heartbeat counts only during a session"""
     def __init__(
         self,
+        *,
+        boot_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -194,6 +199,7 @@ class ManagerMessage(_message.Message):
     LOG_REQUEST_FIELD_NUMBER: _builtins.int
     LOG_SETTINGS_FIELD_NUMBER: _builtins.int
     FIREWALL_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_ACK_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """first, once"""
@@ -238,6 +244,10 @@ class ManagerMessage(_message.Message):
     def firewall(self) -> _types_pb2.FirewallSettings:
         """only in a swarm that has ever managed its firewalls; sent on every change"""
 
+    @_builtins.property
+    def heartbeat_ack(self) -> Global___Heartbeat:
+        """only for a heartbeat that asks for it"""
+
     def __init__(
         self,
         *,
@@ -259,12 +269,13 @@ class ManagerMessage(_message.Message):
         log_request: Global___LogRequest | None = ...,
         log_settings: _types_pb2.LogSettings | None = ...,
         firewall: _types_pb2.FirewallSettings | None = ...,
+        heartbeat_ack: Global___Heartbeat | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling", "log_request", "log_settings", "firewall"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling", "log_request", "log_settings", "firewall", "heartbeat_ack"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -336,12 +347,17 @@ class Welcome(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     MANAGERS_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
+    ACKS_HEARTBEATS_FIELD_NUMBER: _builtins.int
+    IS_RELAYED_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     session_id: _builtins.str
     heartbeat_period_s: _builtins.float
     cluster_id: _builtins.str
     data_path_port: _builtins.int
     """UDP port for overlay traffic between nodes; 0: the default"""
+    acks_heartbeats: _builtins.bool
+    is_relayed: _builtins.bool
+    """the session goes through a follower"""
     @_builtins.property
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port"""
@@ -355,10 +371,12 @@ class Welcome(_message.Message):
         cluster_id: _builtins.str = ...,
         managers: _abc.Iterable[_builtins.str] | None = ...,
         data_path_port: _builtins.int = ...,
+        acks_heartbeats: _builtins.bool = ...,
+        is_relayed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "data_path_port", b"data_path_port", "heartbeat_period_s", b"heartbeat_period_s", "managers", b"managers", "protocol", b"protocol", "session_id", b"session_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acks_heartbeats", b"acks_heartbeats", "cluster_id", b"cluster_id", "data_path_port", b"data_path_port", "heartbeat_period_s", b"heartbeat_period_s", "is_relayed", b"is_relayed", "managers", b"managers", "protocol", b"protocol", "session_id", b"session_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -473,12 +491,16 @@ Global___NetworkKeys: _TypeAlias = NetworkKeys  # noqa: Y015
 class Heartbeat(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    WANTS_ACK_FIELD_NUMBER: _builtins.int
+    wants_ack: _builtins.bool
     def __init__(
         self,
+        *,
+        wants_ack: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["wants_ack", b"wants_ack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -61,7 +61,7 @@ class DispatcherServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Beat(self, request, context):
-        """An out-of-band heartbeat that keeps a node's session alive while the process that serves the session is busy.
+        """An out-of-band heartbeat that keeps a node up while its session is blocked, or while it opens a new one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

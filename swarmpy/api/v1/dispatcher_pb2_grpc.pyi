@@ -33,7 +33,7 @@ class DispatcherStub:
     def __new__(cls, channel: _aio.Channel) -> DispatcherAsyncStub: ...
     Session: _grpc.StreamStreamMultiCallable[_dispatcher_pb2.WorkerMessage, _dispatcher_pb2.ManagerMessage]
     Beat: _grpc.UnaryUnaryMultiCallable[_dispatcher_pb2.BeatRequest, _dispatcher_pb2.BeatResponse]
-    """An out-of-band heartbeat that keeps a node's session alive while the process that serves the session is busy."""
+    """An out-of-band heartbeat that keeps a node up while its session is blocked, or while it opens a new one."""
     AnnounceRestart: _grpc.UnaryUnaryMultiCallable[_dispatcher_pb2.AnnounceRestartRequest, _dispatcher_pb2.AnnounceRestartResponse]
     """The node's swarmpyd is stopping and its tasks keep running. Returns once its grace period is stored."""
 
@@ -42,7 +42,7 @@ class DispatcherAsyncStub(DispatcherStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Session: _aio.StreamStreamMultiCallable[_dispatcher_pb2.WorkerMessage, _dispatcher_pb2.ManagerMessage]  # type: ignore[assignment]
     Beat: _aio.UnaryUnaryMultiCallable[_dispatcher_pb2.BeatRequest, _dispatcher_pb2.BeatResponse]  # type: ignore[assignment]
-    """An out-of-band heartbeat that keeps a node's session alive while the process that serves the session is busy."""
+    """An out-of-band heartbeat that keeps a node up while its session is blocked, or while it opens a new one."""
     AnnounceRestart: _aio.UnaryUnaryMultiCallable[_dispatcher_pb2.AnnounceRestartRequest, _dispatcher_pb2.AnnounceRestartResponse]  # type: ignore[assignment]
     """The node's swarmpyd is stopping and its tasks keep running. Returns once its grace period is stored."""
 
@@ -60,7 +60,7 @@ class DispatcherServicer(metaclass=_abc_1.ABCMeta):
         request: _dispatcher_pb2.BeatRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_dispatcher_pb2.BeatResponse, _abc.Awaitable[_dispatcher_pb2.BeatResponse]]:
-        """An out-of-band heartbeat that keeps a node's session alive while the process that serves the session is busy."""
+        """An out-of-band heartbeat that keeps a node up while its session is blocked, or while it opens a new one."""
 
     @_abc_1.abstractmethod
     def AnnounceRestart(

@@ -16,7 +16,7 @@ from swarmpy.api.v1 import containers_pb2, dispatcher_pb2, tunnels_pb2_grpc
 from swarmpy.api.v1 import tunnels_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.rpc.handler_table import HandlerTable
-from swarmpy.rpc.status import to_error
+from swarmpy.rpc.status import RELAY_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY, to_result
 from swarmpy.worker.session.tunnels import policy
 
@@ -29,19 +29,21 @@ async def serve_tunnel(
     dial: Callable[[str], grpc.aio.Channel],
     api: HandlerTable,
     on_connected: Callable[[], None],
+    follower: str = "",
 ) -> None:
     """Serve a tunnel until the manager closes it or the connection is lost.
 
     Args:
         dial: returns a new channel to a manager. It is not the session's, so bulk data cannot delay heartbeats.
+        follower: the manager that is to relay the tunnel, if the node cannot reach the one that requested it.
 
     Raises:
         SwarmError: the method is not allowed, or the manager cannot be reached. `on_connected` was not called.
     """
     policy.check_method(request.method)
-    metadata = ((TUNNEL_KEY, request.id),)
+    metadata = [(TUNNEL_KEY, request.id), *([(RELAY_KEY, request.manager_addr)] if follower else [])]
     # Closing the channel cancels its calls.
-    async with dial(request.manager_addr) as manager:
+    async with dial(follower or request.manager_addr) as manager:
         stub: Any = tunnels_pb2_grpc.TunnelsStub(manager)
         responses = stub.SendResponses(metadata=metadata)
         await _wait_until_accepted(responses, request.manager_addr)

@@ -24,6 +24,7 @@ class TunnelRunner:
     Args:
         dial: returns a new channel to the manager at an address.
         report: tells the leader whether a tunnel was opened.
+        relay_to: returns the follower through which the node reaches a manager's address; empty if it needs none.
     """
 
     def __init__(
@@ -32,11 +33,13 @@ class TunnelRunner:
         api: HandlerTable,
         report: Callable[[pb.TunnelResult], None],
         max_tunnels: int = MAX_TUNNELS,
+        relay_to: Callable[[str], str] = lambda _: "",
     ) -> None:
         self._dial = dial
         self._api = api
         self._report = report
         self._max_tunnels = max_tunnels
+        self._relay_to = relay_to
         self._requests: asyncio.Queue[pb.TunnelRequest] = asyncio.Queue(max_tunnels)
         self.open_count = 0
 
@@ -66,7 +69,7 @@ class TunnelRunner:
             self._report(to_result(None, request.id))
 
         try:
-            await serve_tunnel(request, self._dial, self._api, on_connected)
+            await serve_tunnel(request, self._dial, self._api, on_connected, self._relay_to(request.manager_addr))
         except SwarmError as error:
             _log.warning("tunnel_not_opened", method=request.method, manager=request.manager_addr, error=error.message)
             self._report(to_result(error, request.id))

@@ -47,8 +47,19 @@ def test_followers_may_relay_what_runs_on_the_leader():
 
 def test_streams_have_a_policy_that_supports_them():
     uploads, downloads = names(lambda _, m: m.client_streaming), names(lambda _, m: m.server_streaming)
-    assert uploads <= names(lambda policy, _: policy.runs in (Runs.HERE, Runs.NODE))
+    assert uploads <= names(lambda policy, _: policy.runs in (Runs.HERE, Runs.HERE_OR_RELAYED, Runs.NODE))
     assert not (uploads | downloads) & names(lambda p, _: p.users is Users.ANYONE or p.nodes is Nodes.READERS)
+
+
+def test_the_calls_that_are_relayed_on_request_are_only_these():
+    """A handler that identifies its caller by the certificate would take a relayed call for the follower's own."""
+    assert names(lambda policy, _: policy.runs is Runs.HERE_OR_RELAYED) == {
+        "Dispatcher/AnnounceRestart",
+        "Dispatcher/Beat",
+        "Dispatcher/Session",
+        "Tunnels/ReceiveRequests",
+        "Tunnels/SendResponses",
+    }
 
 
 def test_the_calls_that_need_no_user_are_only_these():
@@ -92,7 +103,7 @@ async def test_a_method_without_a_policy_is_refused_on_the_local_socket(monkeypa
 @pytest.mark.parametrize("method", ["Control/AddedLater", "Dispatcher/AddedLater", "AddedLater/List"])
 async def test_a_method_without_a_policy_is_refused_to_nodes(role, method):
     certificate = {"x509_subject_alternative_name": [spiffe_uri(CertificateSubject("c", "n", role)).encode()]}
-    context = SimpleNamespace(auth_context=lambda: certificate)
+    context = SimpleNamespace(auth_context=lambda: certificate, invocation_metadata=tuple)
     async with running_store() as store:
         await put(store, tables.NODES, Node(id="n"))
         authorizer = Authorizer(store, "c", lambda: True, workers_read=True)

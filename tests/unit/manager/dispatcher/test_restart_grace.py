@@ -10,6 +10,7 @@ from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.manager.dispatcher.heartbeats import RESTART_GRACE_S, HeartbeatTracker
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.model.node import AbsenceCause
 from swarmpy.model.states import NodeState
 from tests.support.cluster import run_control_loops
 from tests.support.dispatcher_harness import run_dispatcher
@@ -61,4 +62,4 @@ def test_restarting_nodes_are_not_taken_for_a_partition() -> None:
         tracker.record(node_id, 0.0, 2.0)
     for node_id in "abc":
         tracker.expect_restart(node_id, 0.0, 2.0)
-    assert tracker.pop_expired(6.0) == ["d"]
+    assert tracker.pop_expired(6.0) == {"d": AbsenceCause.SILENT}

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from swarmpy.errors import Code, NotLeaderError, SwarmError
-from swarmpy.worker.session.session import ManagerSelector
+from swarmpy.worker.session.session import ManagerSelector, ManagerUnreachableError
 
 GONE = SwarmError(Code.UNAVAILABLE, "gone")
 MANAGERS = ("m1", "m2", "m3")
@@ -62,3 +62,45 @@ def test_managers_from_a_redirect_are_tried_until_a_session_is_stable() -> None:
     assert tried == ["m2", "m3", "n2", "n3", "m1"]
     choice.record_end(GONE, MANAGERS, settled=True)
     assert "n2" not in {choice.next(MANAGERS) for _ in range(6)}
+
+
+def lose_leader(choice: ManagerSelector) -> None:
+    """Have m1 name m3 as the leader, which cannot be reached."""
+    choice.next(MANAGERS)
+    choice.record_end(NotLeaderError("m3 leads", "m3"), MANAGERS, settled=False)
+    assert (choice.next(MANAGERS), choice.unreachable_leader) == ("m3", "")
+    choice.record_end(ManagerUnreachableError("m3", "connection timed out"), MANAGERS, settled=False)
+
+
+def test_relay_is_requested_only_after_a_connection_to_the_leader_has_failed() -> None:
+    choice = ManagerSelector()
+    lose_leader(choice)
+    assert (choice.next(MANAGERS), choice.unreachable_leader) == ("m2", "m3")
+
+
+def test_leader_that_refuses_a_session_is_not_unreachable() -> None:
+    choice = ManagerSelector()
+    lose_leader(choice)
+    choice.next(MANAGERS)
+    choice.record_end(GONE, MANAGERS, settled=False)
+    assert choice.next(MANAGERS) == "m3"
+    choice.record_end(GONE, MANAGERS, settled=False)
+    assert choice.unreachable_leader == ""
+
+
+def test_new_leader_is_tried_directly() -> None:
+    choice = ManagerSelector()
+    lose_leader(choice)
+    choice.next(MANAGERS)
+    choice.record_end(NotLeaderError("m1 leads", "m1"), MANAGERS, settled=False)
+    assert (choice.next(MANAGERS), choice.unreachable_leader) == ("m1", "")
+
+
+def test_leader_is_still_tried_if_no_follower_can_relay() -> None:
+    choice, tried = ManagerSelector(), []
+    lose_leader(choice)
+    for _ in range(4):
+        tried.append(choice.next(MANAGERS))
+        error = ManagerUnreachableError("m3", "") if tried[-1] == "m3" else NotLeaderError("m3 leads", "m3")
+        choice.record_end(error, MANAGERS, settled=False)
+    assert tried == ["m2", "m3", "m1", "m2"]

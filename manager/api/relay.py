@@ -1,0 +1,92 @@
+"""Relay of a node's session, heartbeats and tunnels to a leader that the node cannot reach.
+
+Unlike a write, such a call is relayed only if the node asks for it, because it is cheaper when it is direct. The
+messages are passed on undecoded, and the leader learns the caller in the same way as for a forwarded write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from swarmpy.aio.cancellation import race
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, LeaderForwarder
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.view import find_cluster
+from swarmpy.model import features
+from swarmpy.rpc.policy import Runs, policy_of
+from swarmpy.rpc.status import ANY_LEADER, RELAY_KEY, to_error
+from swarmpy.rpc.tunnel import TUNNEL_KEY
+
+
+class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
+    """Relays the calls of `Runs.HERE_OR_RELAYED` that ask for the current leader. All others run on this manager.
+
+    Args:
+        node_id: this manager's node id, sent to the leader.
+        caller: returns the calling node, given the RPC context.
+    """
+
+    def __init__(self, forwarder: LeaderForwarder, store: Store, node_id: str, caller: Callable[[Any], str]) -> None:
+        self._forwarder, self._store, self._node_id, self._caller = forwarder, store, node_id, caller
+
+    async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
+        if policy_of(details.method).runs is Runs.HERE_OR_RELAYED:
+            metadata = dict(details.invocation_metadata or ())
+            if leader := self._requested_leader(metadata):
+                tunnel = [(TUNNEL_KEY, metadata[TUNNEL_KEY])] if TUNNEL_KEY in metadata else []
+                return grpc.stream_stream_rpc_method_handler(partial(self._relay, details.method, leader, tunnel))
+        return await continuation(details)
+
+    def _requested_leader(self, metadata: dict[str, Any]) -> str:
+        """Return the leader's address if a call is to be relayed to it, or else an empty string."""
+        consensus, cluster = self._forwarder.consensus, find_cluster(self._store.view())
+        if RELAY_KEY not in metadata or FORWARDED_KEY in metadata or consensus.is_leader:
+            return ""
+        if cluster is None or cluster.feature_level < features.RELAYED_SESSIONS:
+            return ""  # a leader of an earlier release would take the call for this manager's own
+        leader = consensus.leader_addr
+        return leader if metadata[RELAY_KEY] in (leader, ANY_LEADER) else ""
+
+    async def _relay(
+        self, method: str, leader: str, tunnel: list[tuple[str, Any]], requests: AsyncIterator[bytes], context: Any
+    ) -> None:
+        metadata = ((FORWARDED_KEY, self._node_id), (CALLER_KEY, self._caller(context)), *tunnel)
+        call: Any = self._forwarder.channel(leader).stream_stream(method)(metadata=metadata)
+        is_deposed = asyncio.Event()
+
+        def check_leader() -> None:
+            # The old leader may never end a session. A tunnel needs no leader once it is open.
+            if not tunnel and self._forwarder.consensus.leader_addr != leader:
+                is_deposed.set()
+
+        try:
+            with self._forwarder.consensus.on_leader_change(check_leader):
+                await race(_pass_responses(call, context), _pass_requests(requests, call), is_deposed.wait())
+        except grpc.RpcError as error:
+            raise to_error(error) from error
+        finally:
+            call.cancel()
+        if is_deposed.is_set():
+            raise SwarmError(Code.UNAVAILABLE, "the leader changed during the call: try again")
+
+
+async def _pass_responses(call: Any, context: Any) -> None:
+    while (response := await call.read()) is not grpc.aio.EOF:
+        await context.write(response)
+
+
+async def _pass_requests(requests: AsyncIterator[bytes], call: Any) -> None:
+    """Pass on the requests and their end. Runs until cancelled, since the responses continue and carry the status."""
+    with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):
+        async for request in requests:
+            await call.write(request)
+        await call.done_writing()
+    await asyncio.Event().wait()

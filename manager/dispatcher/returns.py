@@ -1,0 +1,61 @@
+"""The return of nodes that went down together. Pure: the time is an argument.
+
+Nodes that have lost the managers still send traffic to each other's tasks, by the endpoints that they last received.
+When the link is back, they reconnect a few seconds apart. If the first one stopped its replaced tasks at once, the
+others would lose their backends before they hear of the replacements. Draining does not cover this: it leaves out nodes
+that are down, and its timeout is shorter than a reconnection.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from swarmpy.model.absence import may_run_tasks, node_absence
+from swarmpy.model.node import Capability, Node
+
+TOGETHER_S: Final = 30.0
+"""Nodes that were marked down within this time of each other probably have the same problem."""
+RETURN_WAIT_S: Final = 15.0
+"""How long after one node's return the next is expected. It covers a worker's backoff and two connection timeouts."""
+
+
+class ReturnTracker:
+    """Tracks the nodes that have just returned (`waiting`), for as long as others are expected to follow."""
+
+    def __init__(self) -> None:
+        self.waiting: set[str] = set()
+        self._awaited: set[str] = set()
+        self._until_s = -math.inf
+
+    def record_return(self, node: Node, nodes: Iterable[Node], now_s: float) -> None:
+        """Record a session of a node, given its row from before. It has no effect unless the node was down."""
+        if (absence := node_absence(node)) is None:
+            return
+        if node.id not in self._awaited:
+            companions = {other.id for other in nodes if other.id != node.id and _is_companion(other, absence.since)}
+            if not companions:
+                return
+            self._awaited |= companions - self.waiting
+        self._awaited.discard(node.id)
+        self.waiting.add(node.id)
+        self._until_s = now_s + RETURN_WAIT_S
+
+    def stop_awaiting(self, node_id: str) -> None:
+        """Stop waiting for a node that was removed, or that has rebooted and so has no tasks to keep."""
+        self._awaited.discard(node_id)
+
+    def release(self, now_s: float) -> set[str]:
+        """Return the nodes whose wait has ended, and forget them."""
+        if self._awaited and now_s < self._until_s:
+            return set()
+        released, self.waiting, self._awaited = self.waiting, set(), set()
+        return released
+
+
+def _is_companion(node: Node, since: float) -> bool:
+    """Return whether a node was marked down at about `since`, and may still send traffic to tasks."""
+    absence = node_absence(node)
+    sends_traffic = may_run_tasks(node) and Capability.DATA_PLANE in node.description.capabilities
+    return absence is not None and sends_traffic and abs(absence.since - since) <= TOGETHER_S

@@ -1,0 +1,98 @@
+"""Heartbeats through the other managers while the session is silent or closed, so that the node is not marked down.
+
+Giving up a dead connection and finding another path takes longer than the leader waits. With a period of 2 s:
+
+    0 s    the leader acknowledges a heartbeat, and then the link to it fails
+    3 s    no acknowledgement: a heartbeat goes to each other manager, which passes it on; repeated every 2 s
+    6 s    the leader would have marked the node down
+    7 s    TCP gives up the session; a follower names the leader, and the node tries to connect to it
+    12 s   that has timed out, so a follower relays the session, and these heartbeats stop
+
+They also reach a new leader within a period, however long the session's backoff has grown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from typing import Final
+
+import grpc
+import grpc.aio
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.api.v1 import dispatcher_pb2_grpc
+from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.rpc.status import TO_ANY_LEADER
+
+SILENT_AFTER_PERIODS: Final = 1.5
+
+
+class BackupHeartbeats:
+    """Sends a heartbeat every period for as long as the leader acknowledges none over the session.
+
+    Args:
+        managers: returns the addresses to use. It leaves out the session's, which has a connection or an attempt.
+    """
+
+    def __init__(self, managers: Callable[[], Sequence[str]], boot_id: str, clock: Clock) -> None:
+        self._managers, self._boot_id, self._clock = managers, boot_id, clock
+        self._period_s = ClusterSpec().heartbeat_period_s
+        self._acknowledged_s = clock.monotonic()
+        self._expects_acks = True
+        self._changed = asyncio.Event()
+
+    def on_session_start(self, period_s: float, *, acks_heartbeats: bool) -> None:
+        """Note a new session. With a leader of an earlier release, it counts as acknowledged until it ends."""
+        self._period_s, self._expects_acks = period_s, acks_heartbeats
+        self.on_ack()
+        self._changed.set()
+
+    def on_session_end(self) -> None:
+        if not self._expects_acks:
+            self._expects_acks = True
+            self.on_ack()
+            self._changed.set()
+
+    def on_ack(self) -> None:
+        self._acknowledged_s = self._clock.monotonic()
+
+    async def run(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
+        """Send heartbeats whenever they are needed, until cancelled."""
+        while True:
+            self._changed.clear()
+            if not self._expects_acks:
+                await self._changed.wait()
+            elif (remaining_s := self._remaining_s()) > 0:
+                await wait_with_timeout(self._clock, remaining_s, self._changed.wait())
+            else:
+                await self._send_while_silent(dial)
+
+    def _remaining_s(self) -> float:
+        return self._acknowledged_s + SILENT_AFTER_PERIODS * self._period_s - self._clock.monotonic()
+
+    async def _send_while_silent(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
+        """Try all managers at once, and then keep to one that works, so that the leader gets each heartbeat once."""
+        channels: dict[str, grpc.aio.Channel] = {}
+        working: list[str] = []
+        async with AsyncExitStack() as stack:
+            while self._remaining_s() <= 0 and not self._changed.is_set():
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(wait_with_timeout(self._clock, self._period_s, self._changed.wait()))
+                    sends = {}
+                    for address in working[:1] or self._managers():
+                        if address not in channels:
+                            channels[address] = await stack.enter_async_context(dial(address))
+                        sends[address] = group.create_task(self._send(channels[address]))
+                working = [address for address, send in sends.items() if send.result()]
+
+    async def _send(self, channel: grpc.aio.Channel) -> bool:
+        """Return whether the leader has accepted a heartbeat. The session reports why managers cannot be reached."""
+        stub, request = dispatcher_pb2_grpc.DispatcherStub(channel), pb.BeatRequest(boot_id=self._boot_id)
+        try:
+            await stub.Beat(request, timeout=self._period_s, metadata=TO_ANY_LEADER, wait_for_ready=True)
+        except grpc.RpcError:
+            return False
+        return True
