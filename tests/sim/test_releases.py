@@ -27,6 +27,7 @@ from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
+from swarmpy.model.absence import JOB_WAIT_S
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import AppProtocol
@@ -288,7 +289,7 @@ async def lose_the_hooks_node(simulation: Simulation) -> None:
     (task,) = simulation.cluster.tasks(simulation.service.hook_run.job_id)
     simulation.auditor.checks_capacity = False
     await simulation.cluster.change_node(task.node_id, state=NodeState.DOWN)
-    await simulation.wait(0.5)
+    await simulation.wait(JOB_WAIT_S)
     await simulation.cluster.change_node(task.node_id, state=NodeState.READY)
 
 

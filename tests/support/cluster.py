@@ -24,7 +24,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.job import append_run
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.node import Capability, Node, NodeAbsence, NodeDescription, NodeSpec
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
 from swarmpy.model.spec import ContainerSpec, Healthcheck, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import Availability, NodeState, TaskState, UpdateState
@@ -259,7 +259,8 @@ class FakeCluster:
                 labels=row.spec.labels if labels is None else labels,
             )
             if state not in (None, row.state):
-                row = msgspec.structs.replace(row, state=state, updated_at=self.clock.now())
+                absence = NodeAbsence(self.clock.now()) if state is NodeState.DOWN else None
+                row = msgspec.structs.replace(row, state=state, absence=absence)
             tx.update(NODES, msgspec.structs.replace(row, spec=spec))
 
         await self.store.update(change)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.api.service_writes import remove_service
 from swarmpy.manager.store.tables import NODES, TASKS
-from swarmpy.model.node import AbsenceCause, NodeAbsence
+from swarmpy.model.node import AbsenceCause
 from swarmpy.model.states import NodeState
 from tests.support.cluster import service_spec
 from tests.support.store import put
@@ -24,7 +24,7 @@ def copies(swarm):
 
 async def confirm_off(swarm, name):
     node = swarm.store.view().get(NODES, name)
-    await put(swarm.store, NODES, replace(node, absence=NodeAbsence(node.updated_at, AbsenceCause.OFF)))
+    await put(swarm.store, NODES, replace(node, absence=replace(node.absence, cause=AbsenceCause.OFF)))
     await swarm.settle()
 
 
