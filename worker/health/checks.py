@@ -15,7 +15,7 @@ from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.model.spec import ContainerSpec, Healthcheck
 from swarmpy.worker.oci.inputs import HealthDefaults
 
-DEFAULT_HEALTHCHECK: Final = Healthcheck(interval_s=30.0, timeout_s=30.0, retries=3, start_interval_s=5.0)
+DEFAULT_HEALTHCHECK: Final = Healthcheck(interval_s=30.0, timeout_s=30.0, retries=3, start_interval_s=2.0)
 DEFAULT_READINESS: Final = replace_struct(DEFAULT_HEALTHCHECK, interval_s=1.0)
 _PORT_PATH: Final = re.compile(r":(\d+)(/.*)?")
 

@@ -1,7 +1,8 @@
 """A sans-IO state machine that schedules a check's probes and evaluates their results, and the loop that drives it.
 
-Until the first success it probes rapidly, so that a task that starts in 80 ms does not wait a whole interval. These
-extra probes do not count as failures. Failures count only after the start period, and at most once per interval.
+Until the first success it probes rapidly and then at every start interval, so that a task that has started does not
+wait a whole interval. These extra probes do not count as failures. Failures count only after the start period, and at
+most once per interval.
 """
 
 from __future__ import annotations
@@ -107,7 +108,8 @@ class HealthCheckStateMachine:
 
     def _next_startup_delay_s(self, now_s: float) -> float:
         check = self._check
-        max_delay_s = check.start_interval_s if now_s < self._start_period_ends_s else check.interval_s
+        is_start_period = now_s < self._start_period_ends_s
+        max_delay_s = check.start_interval_s if is_start_period else min(check.start_interval_s, check.interval_s)
         delay_s = min(self._startup_delay_s, max_delay_s)
         self._startup_delay_s = delay_s * 2
         # Do not let the backoff delay the next probe that counts.

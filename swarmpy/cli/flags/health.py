@@ -13,7 +13,7 @@ COMMAND_FLAG: Final = Flag("health-cmd", "COMMAND", "Shell command to run as the
 TIMING_FLAGS: Final = (
     Flag("health-interval", "DURATION", "Time between health checks (default: 30s)"),
     Flag("health-retries", "NUMBER", "Consecutive failures needed to report unhealthy (default: 3)"),
-    Flag("health-start-interval", "DURATION", "Time between health checks during the start period (default: 5s)"),
+    Flag("health-start-interval", "DURATION", "Time between health checks until the first passes (default: 2s)"),
     Flag(
         "health-start-period", "DURATION", "Start period during which failed health checks do not count (default: 0s)"
     ),

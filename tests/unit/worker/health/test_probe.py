@@ -40,6 +40,15 @@ def test_rapid_startup_probes_do_not_count_as_failures() -> None:
     assert machine.output == "no"
 
 
+@pytest.mark.parametrize(
+    ("settings", "max_gap_s"),
+    [({}, 2.0), ({"start_period_s": 10.0}, 2.0), ({"start_interval_s": 10.0}, 10.0), ({"interval_s": 1.0}, 1.0)],
+)
+def test_a_check_that_has_never_passed_is_tried_at_every_start_interval(settings, max_gap_s) -> None:
+    times = run_failing(HealthCheckStateMachine(check(retries=100, **settings), 0.0), until_s=80.0)
+    assert max(after - before for before, after in itertools.pairwise(times)) == pytest.approx(max_gap_s)
+
+
 def test_failures_count_from_the_end_of_the_start_period() -> None:
     machine = HealthCheckStateMachine(check(start_period_s=60.0, start_interval_s=2.0), 0.0)
     times = run_failing(machine, until_s=1000.0)
