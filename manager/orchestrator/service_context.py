@@ -99,6 +99,7 @@ class ServiceContext:
         self._affinity, self._stays = affinity, stays
         self._is_failing_requests = is_failing_requests
         self._data: dict[str, SlotData] = {}
+        self._needed: dict[str, bool] = {}
         self._differs: dict[int, bool] = {}
         self._is_previous: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
@@ -243,8 +244,15 @@ class ServiceContext:
 
     def _is_needed(self, task: Task) -> bool:
         """Return whether to replace a task although its node is presumed to be only cut off."""
-        is_first = task.place == self._first_slot_to_replace and self._is_replica(task)
-        return is_first or self._has_replacement(task) or self._are_requests_failing
+        if task.id not in self._needed:
+            is_unproven = not task.is_endpoint or is_canary(self.service, task)
+            self._needed[task.id] = (
+                (task.place == self._first_slot_to_replace and self._is_replica(task))
+                or (is_unproven and is_update_open(self.service))  # the update would reach its deadline first
+                or self._are_requests_failing
+                or self._has_replacement(task)
+            )
+        return self._needed[task.id]
 
     def _has_replacement(self, task: Task) -> bool:
         later = (other for other in self._slot_tasks(task.place) if other.created_at > task.created_at)
