@@ -290,8 +290,8 @@ def _is_replaced_in_place(context: ServiceContext, task: Task) -> bool:
 
 def _must_make_way(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether the successor can get no further until the task has stopped."""
-    if context.needs_repair(head.node_id or task.node_id):  # the successor could not start there
-        return False
+    if context.needs_repair(head.node_id or task.node_id) or context.is_on_down_node(head):
+        return False  # the successor could not start there
     return _is_blocked_by(context, head, task) or (
         _must_stop_first(context, [task], head) and _can_take_over(context, task, head)
     )
