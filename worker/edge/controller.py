@@ -21,8 +21,17 @@ from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.config import COUNTER_TABLES
-from swarmpy.worker.edge.maps import build_table
-from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands, with_removed_routes
+from swarmpy.worker.edge.health import RouteHealthCheck
+from swarmpy.worker.edge.maps import build_table, has_loaded_routes
+from swarmpy.worker.edge.plan import (
+    Contents,
+    Server,
+    Source,
+    desired_contents,
+    plan_commands,
+    ready_ports,
+    with_removed_routes,
+)
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
@@ -99,6 +108,7 @@ class EdgeController:
         self._traffic_reading: _Reading | None = None  # the last one that `take_traffic` made
         self._route_reading: _Reading | None = None  # the last one that `take_route_sample` used
         self._versions = VersionCounter()
+        self._health = RouteHealthCheck(source, clock, self._wake.set)
         self.applied = 0
         self.busy: frozenset[str] = frozenset()
         self.status: tuple[int, tuple[str, ...]] = (0, ())
@@ -217,6 +227,7 @@ class EdgeController:
         """Reconcile until cancelled. HAProxy keeps serving afterwards."""
         passwords, process = PasswordChecker(self._find_htpasswd), self._process
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._health.run())
             group.create_task(self._serve_socket(process.auth_socket, passwords.listen))
             group.create_task(
                 self._serve_socket(
@@ -258,6 +269,7 @@ class EdgeController:
                 problems += self._rejected.values()
             else:
                 self._contents = None
+                self._health.set_ports(())
             self._available_s, self._is_starting = self._clock.monotonic(), False
         except SwarmError as error:
             self._contents = None
@@ -295,9 +307,11 @@ class EdgeController:
     async def _reconcile(self) -> Contents:
         """Bring HAProxy up to date, and return its contents."""
         current = self._contents
-        if current is None or "ready" not in await self._api.read_map("settings"):  # it may have been restarted
+        if current is None or not has_loaded_routes(await self._api.read_map("settings")):  # it may have restarted
             current, self._certificates = await self._api.read_contents(), await self._api.read_certificates()
             self._is_stale = True
+            if current.is_loaded and not self._has_endpoints:
+                self._health.set_ports(current.ports_in_use())
         # Without endpoints from a manager, what a running HAProxy has is newer than what is on disk.
         if self._is_stale and (self._has_endpoints or not current.is_loaded):
             self._is_stale = False
@@ -307,11 +321,16 @@ class EdgeController:
                 endpoints.apply(await asyncio.to_thread(self._saved_endpoints))
             expecting_task = {key for key, service in endpoints.services.items() if service.expects_task}
             desired = desired_contents(table, endpoints.backends, current, expecting_task, self._unresponsive)
+            desired = desired.with_health(is_cut_off=current.is_cut_off)
+            self._health.set_ports(ready_ports(table, endpoints.backends))
             await self._sync_certificates(state)  # first, because the maps make the health check pass
             await self._sync_contents(current, desired)
             if avoided := _newly_avoided(current, desired, endpoints):
                 await retry_stalled_requests(self._api, avoided)
             current, self._loaded = desired, state
+        if (is_cut_off := self._health.is_cut_off) is not None and is_cut_off != current.is_cut_off:
+            before, current = current, current.with_health(is_cut_off=is_cut_off)
+            await self._sync_contents(before, current)
         self._contents = current
         return current
 

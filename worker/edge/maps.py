@@ -2,7 +2,7 @@
 
 | map | key | value |
 |---|---|---|
-| settings | `ready`, `access_log`, `thumbprint` | |
+| settings | `ready` or `cut_off`, `access_log`, `thumbprint` | |
 | trusted | a trusted proxy's network | |
 | allow | route ID, address length and a prefix of the address, in hex | |
 | slots | route ID | the number of its backends |
@@ -15,6 +15,7 @@
 | hosts | host | `Site` |
 
 The fields of a value are separated by `|`. A host is guarded if it has several routes, of which one is restricted.
+The health path passes only with `ready`. `cut_off` takes its place while the node reaches none of the routes' tasks.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import Final
@@ -39,6 +40,8 @@ MAPS_BY_PATH: Final = ("guards", "routes")
 MAP_NAMES: Final = ("trusted", *MAPS_BY_ROUTE_ID, *MAPS_BY_PATH, "hosts", "settings")
 """Entries are added in this order and removed in reverse, so that a request never finds half a route."""
 PRESENT: Final = "1"
+READY: Final = "ready"
+CUT_OFF: Final = "cut_off"
 _HOST: Final = re.compile(r"(\*\.)?[a-z0-9_.-]{1,253}")
 _PATH: Final = re.compile(r"/[A-Za-z0-9._~/-]{0,1024}")
 _ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
@@ -91,12 +94,17 @@ def build_table(state: EdgeState) -> RouteTable:
             maps["hosts"].setdefault(alias, "|".join(redirect))
         maps["hosts"][spec.host] = "|".join(site)
     maps["trusted"] = {str(ip_network(cidr, strict=False)): PRESENT for cidr in state.settings.trusted_proxies}
-    maps["settings"]["ready"] = PRESENT
+    maps["settings"][READY] = PRESENT
     if _ID.fullmatch(state.thumbprint):
         maps["settings"]["thumbprint"] = state.thumbprint
     if state.settings.access_log:
         maps["settings"]["access_log"] = PRESENT
     return RouteTable(routes, maps, tuple(problems))
+
+
+def has_loaded_routes(settings: Container[str]) -> bool:
+    """Return whether an HAProxy with this `settings` map has got its routes."""
+    return READY in settings or CUT_OFF in settings
 
 
 def hex_prefixes(cidr: str) -> Iterator[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, ip_address
 from typing import Final, NamedTuple
 
@@ -12,7 +12,17 @@ from swarmpy.model.endpoints import Backend, TargetPort, backends_for
 from swarmpy.model.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.edge.config import MAX_ROUTES, ServerName, backend_names
-from swarmpy.worker.edge.maps import MAP_NAMES, MAPS_BY_PATH, MAPS_BY_ROUTE_ID, PRESENT, Maps, RouteTable
+from swarmpy.worker.edge.maps import (
+    CUT_OFF,
+    MAP_NAMES,
+    MAPS_BY_PATH,
+    MAPS_BY_ROUTE_ID,
+    PRESENT,
+    READY,
+    Maps,
+    RouteTable,
+    has_loaded_routes,
+)
 from swarmpy.worker.edge.state import short_digest
 
 Command = tuple[str, ...]
@@ -76,10 +86,13 @@ class Source(NamedTuple):
     data_addr: str
     mesh_range: IPv4Network | None = None
 
+    def address_for(self, address: str) -> str:
+        """Return the source for a task's address; empty if the kernel chooses it."""
+        return "" if self.mesh_range is not None and ip_address(address) in self.mesh_range else self.data_addr
+
     def options_for(self, server: Server) -> Command:
-        if self.mesh_range is not None and ip_address(server.address) in self.mesh_range:
-            return ()
-        return ("source", f"{self.data_addr}:0")  # HAProxy takes what follows the last colon for a port, in IPv6 too
+        source = self.address_for(server.address)
+        return ("source", f"{source}:0") if source else ()  # HAProxy expects a port after the last colon, in IPv6 too
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +105,22 @@ class Contents:
 
     @property
     def is_loaded(self) -> bool:
-        return "ready" in self.maps["settings"]
+        return has_loaded_routes(self.maps["settings"])
+
+    @property
+    def is_cut_off(self) -> bool:
+        return CUT_OFF in self.maps["settings"]
+
+    def with_health(self, *, is_cut_off: bool) -> Contents:
+        """Return these contents, which must be loaded, with a health path that fails or passes."""
+        settings = {key: value for key, value in self.maps["settings"].items() if key not in (READY, CUT_OFF)}
+        settings[CUT_OFF if is_cut_off else READY] = PRESENT
+        return replace(self, maps=self.maps | {"settings": settings})
+
+    def ports_in_use(self) -> set[tuple[str, int]]:
+        """Return the addresses and ports that get new requests."""
+        enabled = (server for server, is_enabled in self.servers.items() if is_enabled)
+        return {(server.address, server.port) for server in enabled if server.route_id not in self.maps["waiting"]}
 
 
 def desired_contents(
@@ -136,6 +164,19 @@ def desired_contents(
     slot_map = {route_id: str(slot) for route_id, slot in slots.items()}
     maps = {**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency, "sticky": sticky}
     return Contents(maps, servers, weights)
+
+
+def ready_ports(table: RouteTable, backends: Callable[[str], Sequence[Backend]]) -> set[tuple[str, int]]:
+    """Return the addresses and ports of the routes' ready tasks.
+
+    A task on a node that is down does not count. The managers cannot reach it either, so the fault is not this node's.
+    """
+    return {
+        address
+        for route in table.routes.values()
+        for backend in backends(route.service_id)
+        if not (backend.starting or backend.node_is_down) and (address := backend_address(backend, route.spec.port))
+    }
 
 
 def _weights(backends: Sequence[Backend]) -> list[int]:

@@ -28,7 +28,7 @@ from swarmpy.model.route import EdgeSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.worker.edge import config
 from swarmpy.worker.edge.config import Listener
-from swarmpy.worker.edge.maps import MAP_NAMES
+from swarmpy.worker.edge.maps import MAP_NAMES, has_loaded_routes
 from swarmpy.worker.edge.runtime_api import RuntimeApi
 
 _NOBODY: Final = 65534
@@ -188,7 +188,7 @@ class HaproxyProcess:
             running = await asyncio.to_thread(self._config_path.read_text)
             if not config.is_equivalent_old_config(running, await asyncio.to_thread(self._render_config, wanted)):
                 return False
-            return "ready" in await RuntimeApi(self.admin_socket).read_map("settings")
+            return has_loaded_routes(await RuntimeApi(self.admin_socket).read_map("settings"))
         except (FileNotFoundError, SwarmError):  # it is not running
             return False
 

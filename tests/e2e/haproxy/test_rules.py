@@ -4,10 +4,13 @@ import asyncio
 import base64
 import itertools
 import json
+import socket
 
 import pytest
 from msgspec.structs import replace
 
+from scripts.cluster.polling import until
+from swarmpy.model.endpoints import Backend, HostPort
 from swarmpy.model.route import RouteSpec
 from swarmpy.worker.edge.config import HEALTH_PATH
 from tests.support.edge import LOCALHOST, TARGET, self_signed, trusting, unverified
@@ -59,6 +62,29 @@ async def test_the_health_path_needs_no_host_name(rig):
         writer.close()
     assert (await rig.get(HOST, HEALTH_PATH)).status == 200
     assert (await rig.get(HOST, tls=unverified())).body == b"This host has no certificate.\n"
+
+
+async def test_the_health_path_fails_only_while_no_ready_task_can_be_reached(rig):
+    async def until_status(status):
+        async def has_status():
+            return (await rig.get(HOST, HEALTH_PATH)).status == status
+
+        await until(has_status, what=f"the health path responds with {status}")
+
+    elsewhere = "127.0.0.2"
+    await rig.set_routes(SECURE)
+    # A listener with a full backlog drops every SYN.
+    with socket.create_server((elsewhere, 0), backlog=0) as silent, socket.create_connection(silent.getsockname()):
+        task = Backend("one", "web", 1, "far", elsewhere, (HostPort(TARGET, silent.getsockname()[1]),))
+        await rig.set_backends(task)
+        await until_status(503)
+        await rig.set_backends()
+        await until_status(200)
+        await rig.set_backends(task)
+        await until_status(503)
+        await rig.restart_controller()  # and no manager sends it anything
+        assert (await rig.get(HOST, HEALTH_PATH)).status == 503
+    await until_status(200)  # the port now refuses connections, like that of a program that has crashed
 
 
 async def test_the_longest_path_wins_at_segment_boundaries(rig):
