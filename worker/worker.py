@@ -213,7 +213,8 @@ class Worker:
         upgrades_pb2_grpc.add_NodeReleasesServicer_to_server(releases, server)
         backups = NodeBackupsServicer(self._node_env, self._runtime.api, self._clock)
         backups_pb2_grpc.add_NodeBackupsServicer_to_server(backups, server)
-        ping_pb2_grpc.add_NodePingServicer_to_server(NodePingServicer(self._clock), server)
+        overlays = None if self._runtime.networks is None else self._runtime.networks.overlays
+        ping_pb2_grpc.add_NodePingServicer_to_server(NodePingServicer(overlays, self._clock), server)
         host_paths_pb2_grpc.add_NodePathsServicer_to_server(NodePathsServicer(), server)
         node_pb2_grpc.add_MachineServicer_to_server(self._runtime.rebooter, server)
         if read_node_file(self._node_env.state_dir).cluster_reads:

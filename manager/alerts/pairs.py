@@ -11,13 +11,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from swarmpy.manager.policy.pair_advice import NodePair, explain_black_hole, explain_unreachable
+from swarmpy.manager.policy.pair_advice import (
+    NodePair,
+    explain_black_hole,
+    explain_blocked_overlays,
+    explain_unreachable,
+)
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.ping import PathMtu, PeerFault
+from swarmpy.model.ping import OverlayKind, PathMtu, PeerFault
 from swarmpy.model.states import NodeState
 
 BROKEN_AFTER_S: Final = 30.0
@@ -38,6 +43,7 @@ class _BrokenPath:
 
     pair: NodePair
     mtu: PathMtu | None
+    blocked_overlays: tuple[OverlayKind, ...]
     since: float
     is_certain: bool
 
@@ -87,7 +93,7 @@ def _broken_paths(
             while_up_s = min(fault.duration_s, reported_at - max(source.updated_at, target.updated_at))
             is_certain = while_up_s >= BROKEN_AFTER_S and not (source.is_restarting or target.is_restarting)
             pair = NodePair.between_data_addresses(source, target, spec)
-            yield _BrokenPath(pair, fault.mtu, reported_at - fault.duration_s, is_certain)
+            yield _BrokenPath(pair, fault.mtu, fault.blocked_overlays, reported_at - fault.duration_s, is_certain)
 
 
 def _connected(paths: Sequence[_BrokenPath]) -> Iterator[list[_BrokenPath]]:
@@ -117,10 +123,13 @@ def _most_affected(group: Sequence[_BrokenPath]) -> str:
 def _issue(condition: Condition, node: Node, paths: Sequence[_BrokenPath], spec: ClusterSpec) -> ClusterIssue:
     name = node.name or node.id
     own = [path for path in paths if node.id in path.node_ids] or paths
-    example = min(own, key=lambda path: (path.pair.target is not node, path.pair.names))
+    example = min(own, key=lambda path: (path.blocked_overlays, path.pair.target is not node, path.pair.names))
     peers = sorted({other for path in own for other in path.pair.names} - {name}) or [name]
     listed = ", ".join(peers[:_MAX_NAMES]) + (f" and {len(peers) - _MAX_NAMES} more" if peers[_MAX_NAMES:] else "")
-    if example.mtu is None:
+    if example.blocked_overlays:
+        severity, summary = Severity.CRITICAL, f"node {name} cannot exchange overlay traffic with {listed}"
+        cause, fix = explain_blocked_overlays(example.pair, example.blocked_overlays, spec)
+    elif example.mtu is None:
         severity, summary = Severity.CRITICAL, f"node {name} is cut off from {listed}"
         cause, fix = explain_unreachable(example.pair, spec)
     else:

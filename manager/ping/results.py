@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from swarmpy.manager.policy.pair_advice import NodePair, explain_black_hole, explain_blocked_udp, explain_unreachable
+from swarmpy.manager.policy.pair_advice import (
+    NodePair,
+    explain_black_hole,
+    explain_blocked_overlays,
+    explain_blocked_udp,
+    explain_unreachable,
+)
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.ping import PathMeasurement, PingResult, PingStatus
@@ -49,6 +55,8 @@ def judge(pair: NodePair, address: str, path: PathMeasurement, spec: ClusterSpec
     status, (cause, fix) = PingStatus.OK, ("", "")
     if not path.received:
         status, (cause, fix) = PingStatus.UNREACHABLE, explain_unreachable(pair, spec)
+    elif path.blocked_overlays:
+        status, (cause, fix) = PingStatus.OVERLAY_BLOCKED, explain_blocked_overlays(pair, path.blocked_overlays, spec)
     elif path.mtu is not None and path.mtu.is_black_hole:
         status, (cause, fix) = PingStatus.MTU_BLACK_HOLE, explain_black_hole(pair, path.mtu)
     elif path.mtu is None and can_measure(pair.target):

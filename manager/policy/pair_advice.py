@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.addresses import ECHO_PORT, PROBE_PORTS, TASK_PORTS, VXLAN_PORT
+from swarmpy.addresses import ECHO_PORT, ENCRYPTED_PORT_OFFSET, PROBE_PORTS, TASK_PORTS, VXLAN_PORT
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.node import Node
-from swarmpy.model.ping import PathMtu
+from swarmpy.model.ping import OverlayKind, PathMtu
 
 _TASK_PORTS: Final = f"{TASK_PORTS[0]}-{TASK_PORTS[-1]}"
 _MIN_WIREGUARD_OVERHEAD_BYTES: Final = 60  # over IPv4
@@ -57,6 +58,27 @@ def explain_unreachable(pair: NodePair, spec: ClusterSpec) -> tuple[str, str]:
     reachable = (node for node in (pair.target, pair.source) if not _is_behind_nat(node))
     places = " and ".join(f"{node.name or node.id} ({', '.join(_endpoints(node))})" for node in reachable)
     return f"{source} gets no answer from {target} through the mesh", f"open port {port} on {places}"
+
+
+def explain_blocked_overlays(pair: NodePair, kinds: Collection[OverlayKind], spec: ClusterSpec) -> tuple[str, str]:
+    """Return the cause and the fix for a target that answers probes, but not over these kinds of overlay network."""
+    source, target = pair.names
+    port, needed = spec.data_path_port or VXLAN_PORT, []
+    if OverlayKind.PLAIN in kinds:
+        needed.append(f"port {port}/udp")
+    if OverlayKind.ENCRYPTED in kinds:
+        needed.append(f"port {port + ENCRYPTED_PORT_OFFSET}/udp")
+        if pair.mesh is None:
+            needed.append("ESP (IP protocol 50)")
+    networks = "overlay networks" if OverlayKind.PLAIN in kinds else "encrypted overlay networks"
+    if pair.mesh is None:
+        where = f"between {source} and {target}, in both directions"
+    else:
+        where = f"on the mesh's interface in the firewalls of {source} and {target}"
+    return (
+        f"{source} reaches {target}, but its tasks get no answer from those on {target} over {networks}",
+        f"allow {' and '.join(needed)} {where}",
+    )
 
 
 def explain_black_hole(pair: NodePair, mtu: PathMtu) -> tuple[str, str]:

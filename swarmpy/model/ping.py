@@ -31,6 +31,16 @@ class PathMtu(Model, frozen=True):
         return self.largest < self.expected
 
 
+class OverlayKind(enum.StrEnum):
+    """The kinds of overlay network, each of which has its own path between two nodes."""
+
+    PLAIN = "plain"
+    ENCRYPTED = "encrypted"
+
+
+_OverlayKinds = Annotated[tuple[OverlayKind, ...], msgspec.Meta(max_length=len(OverlayKind))]
+
+
 class PathMeasurement(Model, frozen=True):
     """What a node has measured toward one address. `mtu` is None if it was not tested, or no datagram was answered."""
 
@@ -38,14 +48,19 @@ class PathMeasurement(Model, frozen=True):
     received: _Count
     round_trip_s: _Seconds | None = None
     mtu: PathMtu | None = None
+    blocked_overlays: _OverlayKinds = ()
 
 
 class PeerFault(Model, frozen=True):
-    """A peer that has not answered for `duration_s`, or with `mtu`, that has not received full-size packets."""
+    """A peer that has not answered for `duration_s`.
+
+    With `mtu`, only full-size packets have been lost; with `blocked_overlays`, only those of such networks.
+    """
 
     node_id: Annotated[str, msgspec.Meta(max_length=64)]
     duration_s: _Seconds
     mtu: PathMtu | None = None
+    blocked_overlays: _OverlayKinds = ()
 
 
 class PingStatus(enum.StrEnum):
@@ -53,6 +68,7 @@ class PingStatus(enum.StrEnum):
 
     OK = "ok"
     UNREACHABLE = "unreachable"
+    OVERLAY_BLOCKED = "overlay-blocked"
     UDP_BLOCKED = "udp-blocked"
     MTU_BLACK_HOLE = "mtu-black-hole"
     NODE_DOWN = "node-down"

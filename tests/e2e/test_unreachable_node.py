@@ -1,4 +1,7 @@
-"""A node that cannot reach its only manager routes around it by itself, on every path, and back again."""
+"""A node that cannot reach its only manager routes around it by itself, on every path, and back again.
+
+If only the overlay's port is blocked, it does so only on the overlay. Without a task in reach, its health path fails.
+"""
 
 import asyncio
 import contextlib
@@ -7,6 +10,7 @@ import socket
 import pytest
 
 from swarmpy.docker_json.identifiers import default_task_hostname
+from swarmpy.worker.edge.config import HEALTH_PATH
 from tests.support.link_hosts import connect
 from tests.support.overlay_swarm import IMAGE, SERVE, SLEEP, OverlaySwarm, address
 
@@ -22,9 +26,55 @@ def response_body(sock: socket.socket) -> str:
     return b"".join(iter(lambda: sock.recv(1 << 16), b"")).partition(b"\r\n\r\n")[2].decode().strip()
 
 
-def get(*target) -> str:
-    with connect(*target, timeout_s=TIMEOUT_S) as sock:
+def get(*target, timeout_s: float = TIMEOUT_S) -> str:
+    with connect(*target, timeout_s=timeout_s) as sock:
         return response_body(sock)
+
+
+async def servers(target, timeout_s: float = TIMEOUT_S) -> set[str]:
+    return set(await asyncio.gather(*(asyncio.to_thread(get, *target, timeout_s=timeout_s) for _ in range(2))))
+
+
+async def check_blocked_overlay(swarm: OverlaySwarm, client, paths, local_address: str, local_name: str) -> None:
+    """Block the overlay's port in one direction. Only the virtual IP and DNS must avoid the other node."""
+
+    async def is_avoided() -> bool:
+        return swarm.resolve(client, "tasks.web")[1] == {local_address}
+
+    async def vip_avoids_it() -> bool:
+        with contextlib.suppress(TimeoutError):
+            return await servers(paths["virtual IP"], timeout_s=2.0) == {local_name}
+        return False
+
+    async def others_use_both() -> bool:
+        return all([len(await servers(paths[path])) == 2 for path in ("kernel", "load balancer", "route")])
+
+    await swarm.until_ping("ok")
+    with swarm.dropping(swarm.nodes[0], "udp dport 4789"):
+        await swarm.until_ping("overlay-blocked")
+        await swarm.until(is_avoided, what="DNS leaves out the task on the other node")
+        await swarm.until(vip_avoids_it, what="the virtual IP leaves it out")
+        await swarm.until(others_use_both, what="ports and routes, which need no overlay, lead to both tasks")
+
+
+async def check_health_path(swarm: OverlaySwarm) -> None:
+    """Leave the route one task, on the manager, and cut the other node off from it."""
+    (far, near), outside = swarm.nodes, swarm.hosts.locate(OUTSIDE).netns
+
+    async def until_health(status: int) -> None:
+        def has_status() -> bool:
+            with connect(outside, near.address, 80, timeout_s=TIMEOUT_S) as sock, sock.makefile("rb") as response:
+                sock.sendall(f"GET {HEALTH_PATH} HTTP/1.0\r\n\r\n".encode())
+                return int(response.readline().split()[1]) == status
+
+        await swarm.until(lambda: asyncio.to_thread(has_status), what=f"the health path responds with {status}")
+
+    await swarm.manager.cli("service", "update", f"--constraint-add=node.hostname=={far.name}", "web")
+    await swarm.running("web", 1)
+    await until_health(200)
+    with swarm.dropping(near, f"ip saddr {far.address}"):
+        await until_health(503)
+    await until_health(200)
 
 
 async def test_connections_avoid_an_unreachable_node_and_established_ones_survive():
@@ -46,9 +96,6 @@ async def test_connections_avoid_an_unreachable_node_and_established_ones_surviv
             "route": (outside, near.address, 80),
         }
 
-        async def servers(target) -> set[str]:
-            return set(await asyncio.gather(*(asyncio.to_thread(get, *target) for _ in range(2))))
-
         async def is_balanced() -> bool:
             with contextlib.suppress(ConnectionError):
                 return all([await servers(target) == {local_name, remote_name} for target in paths.values()])
@@ -68,5 +115,8 @@ async def test_connections_avoid_an_unreachable_node_and_established_ones_surviv
                 swarm.hosts.plug_in(swarm.nodes.index(far) + 1)
             assert await asyncio.to_thread(response_body, established) == remote_name
         await swarm.until(is_balanced, what="each path leads to both tasks again")
+        await check_blocked_overlay(swarm, client, paths, address(local, network), local_name)
+        await swarm.until(is_balanced, what="the virtual IP leads to both tasks again")
+        await check_health_path(swarm)
         await swarm.remove("web")
         await swarm.remove("client")

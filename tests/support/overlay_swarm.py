@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import random
 import socket
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self, TypeVar
@@ -104,6 +106,26 @@ class OverlaySwarm(Swarm):
         command = ["nsenter", "--target", str(task.status.pid), "--mount", "--net", "--root", "--wd", "busybox", *words]
         environ = {"PATH": os.defpath}  # resolved inside the task too
         return subprocess.run(command, env=environ, capture_output=True, text=True, timeout=timeout_s, check=False)
+
+    @contextmanager
+    def dropping(self, node: Node, match: str) -> Iterator[None]:
+        """Drop the packets for a node that match an nftables expression."""
+        nft = [*node.location.nsenter, "nft"]
+        chain = f"chain input {{ type filter hook input priority 0; {match} drop; }}"
+        subprocess.run([*nft, f"table inet test {{ {chain}; }}"], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run([*nft, "delete table inet test"], check=True)
+
+    async def until_ping(self, status: str) -> None:
+        """Wait until `node ping` shows this status for all pairs."""
+
+        async def has_status() -> bool:
+            done = await self.manager.cli("node", "ping", "--format=json", check=False)
+            return {json.loads(line)["Status"] for line in done.out.splitlines()} == {status}
+
+        await self.until(has_status, what=f"node ping says {status}")
 
     def netns_path(self, task: Task) -> Path:
         """Return the path of a task's network namespace."""

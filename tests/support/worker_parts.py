@@ -66,7 +66,7 @@ class FakeDataPlane:
         self.updates.append(payload)
         self.event_queue.put_nowait(Applied(revision=len(self.updates)))
 
-    async def send_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+    async def send_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str]) -> None:
         self.unreachable.append(node_ids)
 
     async def counters(self) -> Counters:

@@ -96,13 +96,13 @@ class DataPlaneClient:
         """
         await self._send(Endpoints(payload=payload))
 
-    async def send_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Replace the set of nodes whose tasks the data plane avoids.
+    async def send_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str]) -> None:
+        """Replace the sets of nodes whose tasks the data plane avoids: everywhere, and on overlay networks.
 
         Raises:
             SwarmError: UNAVAILABLE if the connection is lost.
         """
-        await self._send(UnreachableNodes(node_ids=node_ids))
+        await self._send(UnreachableNodes(node_ids=node_ids, blocked_overlays=blocked_overlays))
 
     async def counters(self, *, timeout_s: float = 5.0) -> Counters:
         """Return the data plane's counters. Another task must be iterating `events()`.

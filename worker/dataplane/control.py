@@ -52,7 +52,7 @@ class ControlHandler(Protocol):
 
     def apply(self, update: EndpointsUpdate) -> None: ...
 
-    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None: ...
+    def set_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str]) -> None: ...
 
     def hello(self) -> Hello: ...
 
@@ -189,8 +189,8 @@ class _ControlConnection(asyncio.Protocol):
             case Endpoints(payload=payload):
                 self._handler.apply(_decode_update(payload))
                 self._report_applied()
-            case UnreachableNodes(node_ids=node_ids):
-                self._handler.set_unreachable_nodes(node_ids)
+            case UnreachableNodes(node_ids=node_ids, blocked_overlays=blocked_overlays):
+                self._handler.set_unreachable_nodes(node_ids, blocked_overlays)
             case GetCounters():
                 self.send(self._handler.counters())
             case TakeTraffic():

@@ -48,12 +48,14 @@ class EndpointDiff:
 class EndpointTable:
     """Services by ID, their backends (ordered by slot, then task ID), and tasks' network attachments.
 
-    `unreachable_nodes` is this node's own observation. It is not part of the rows, the revision or a snapshot.
+    `unreachable_nodes` and the blocked overlays are this node's own observations. They are not part of the rows, the
+    revision or a snapshot.
     """
 
     def __init__(self) -> None:
         self.revision = 0
         self.unreachable_nodes: frozenset[str] = frozenset()
+        self._blocked_overlays: frozenset[str] = frozenset()
         self.neighbours = NeighbourTable()
         self._services: dict[str, ServiceEndpoint] = {}
         self._backends: dict[str, Backend] = {}
@@ -70,6 +72,14 @@ class EndpointTable:
         """
         return _serving(self._reachable(service_id))
 
+    def overlay_backends(self, service_id: str) -> tuple[Backend, ...]:
+        """Return the `backends` for a client on an overlay network, without those behind a blocked overlay path."""
+        if not self._blocked_overlays:
+            return self.backends(service_id)
+        backends = self._by_service.get(service_id, ())
+        avoided = avoided_backends(backends, self.unreachable_nodes | self._blocked_overlays, self.neighbours.rows)
+        return _serving([backend for backend in backends if backend not in avoided])
+
     def members(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends that a service would have if this node could reach all others."""
         return _serving(self._by_service.get(service_id, ()))
@@ -85,9 +95,12 @@ class EndpointTable:
         avoided = {backend.task_id for backend in self.avoided(service_id)}
         return [backend for backend in backends if backend.task_id not in avoided] if avoided else backends
 
-    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> EndpointDiff:
-        """Replace the set of nodes that this node cannot reach, and return the diff."""
-        changed_nodes, self.unreachable_nodes = node_ids ^ self.unreachable_nodes, node_ids
+    def set_unreachable_nodes(
+        self, node_ids: frozenset[str], blocked_overlays: frozenset[str] = frozenset()
+    ) -> EndpointDiff:
+        """Replace the sets of nodes that this node cannot reach, at all and over overlays, and return the diff."""
+        changed_nodes = (node_ids ^ self.unreachable_nodes) | (blocked_overlays ^ self._blocked_overlays)
+        self.unreachable_nodes, self._blocked_overlays = node_ids, blocked_overlays
         touched = {backend.service_id for backend in self._backends.values() if backend.node_id in changed_nodes}
         return EndpointDiff(changed=frozenset(touched & self._services.keys()))
 

@@ -246,9 +246,9 @@ class DataPlane:
         if self._update(update):
             self._store.changed()
 
-    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Avoid the tasks on these nodes. This is never saved."""
-        self._apply_change(self._table.set_unreachable_nodes(node_ids))
+    def set_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str] = frozenset()) -> None:
+        """Avoid the tasks on these nodes: everywhere, and on overlay networks. This is never saved."""
+        self._apply_change(self._table.set_unreachable_nodes(node_ids, blocked_overlays))
 
     def update_task_dns(self, message: TaskNamespace | Tasks | TaskGone) -> None:
         """Start or stop serving DNS in task namespaces. Each namespace to serve is acknowledged with `TaskServed`."""

@@ -45,9 +45,13 @@ class Endpoints(Message, frozen=True):
 
 
 class UnreachableNodes(Message, frozen=True):
-    """All nodes that the worker cannot reach. Sent only if `Hello.avoids_nodes` is set. `Configure` clears them."""
+    """All nodes that the worker cannot reach. Sent only if `Hello.avoids_nodes` is set. `Configure` clears them.
+
+    `blocked_overlays` are the nodes that only overlay networks do not reach.
+    """
 
     node_ids: frozenset[str]
+    blocked_overlays: frozenset[str] = frozenset()
 
 
 class GetCounters(Message, frozen=True):

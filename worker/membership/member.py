@@ -43,6 +43,7 @@ from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.echo import EchoResponder, measure_mtu
 from swarmpy.worker.network.peers.faults import PeerFaultFinder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
+from swarmpy.worker.network.peers.overlay import OverlayMonitor
 from swarmpy.worker.network.peers.probes import PeerProber
 from swarmpy.worker.runtime import TaskRuntime, node_key
 from swarmpy.worker.session.edge import RouteUpdateForwarder
@@ -100,7 +101,11 @@ class ClusterComponents:
         )
         publishing = None if runtime.networks is None else runtime.networks.publishing
         self._peers = self._make_peer_monitor()
-        self._peer_faults = PeerFaultFinder(self._peers, partial(measure_mtu, clock=clock), clock)
+        overlays = None if runtime.networks is None else runtime.networks.overlays
+        self._overlays = OverlayMonitor(overlays, self._peers, clock, self._on_blocked_overlays)
+        self._peer_faults = PeerFaultFinder(
+            self._peers, partial(measure_mtu, clock=clock), self._overlays.blocked_since_s, clock
+        )
         # The peers of a node on a loopback address share its kernel, and cannot become unreachable.
         monitors = () if ip_address(node_env.data_addr).is_loopback else (self._peers, self.firewall)
         self.endpoints = EndpointUpdateForwarder(
@@ -208,6 +213,7 @@ class ClusterComponents:
                 group.create_task(self.edge.run())
                 group.create_task(self.firewall.run())
                 group.create_task(self._peers.run())
+                group.create_task(self._overlays.run())
                 group.create_task(self._disk_consumers.run())
                 group.create_task(self._peer_faults.run(EchoResponder(self.session.on_move_notice)))
                 if not self.credentials.identity.is_locked:  # unlocking replaces this instance with a new one
@@ -239,6 +245,11 @@ class ClusterComponents:
         self.endpoints.set_unreachable_nodes(node_ids)
         if self._runtime.containers is not None:
             self._runtime.containers.peers.set_unreachable_nodes(node_ids)
+
+    def _on_blocked_overlays(self, node_ids: frozenset[str]) -> None:
+        self.endpoints.set_blocked_overlays(node_ids)
+        if self._runtime.networks is not None:
+            self._runtime.networks.kernel_sync.set_blocked_overlays(node_ids)
 
     # The session is created after the components that report through it.
 

@@ -29,13 +29,12 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
+from swarmpy.worker.machine.tcp_probes import CLOSED_TASK_PORT
 from swarmpy.worker.machine.tcp_sockets import TcpConnection, TcpSockets
 from swarmpy.worker.network.nft.conntrack import Conntrack, TranslatedConnection
 from swarmpy.worker.network.task_liveness import PortAddress, TcpProbeResult, probe_ports, probe_socket
 from swarmpy.worker.network.view import TaskAddress
 
-PROBE_PORT: Final = 1
-"""The port to probe on a task's network address. A closed port responds even if the program is overloaded."""
 MIN_CONNECT_WAIT_S: Final = 0.3
 """A younger connect is not aborted. It may be a member's, to a peer that is back but still counts as unreachable."""
 _SYN_ACK: Final = 0x12
@@ -95,7 +94,7 @@ class KernelConnections:
     async def _probe(
         self, sockets: Mapping[TaskAddress, socket.socket], source: str
     ) -> dict[TaskAddress, TcpProbeResult]:
-        targets = {one: PortAddress(one.address, one.port or PROBE_PORT) for one in sockets}
+        targets = {one: PortAddress(one.address, one.port or CLOSED_TASK_PORT) for one in sockets}
         by_target = {target: sockets[one] for one, target in targets.items()}
         with _os_errors():
             results = await probe_ports([*by_target], source=source, clock=self._clock, open_socket=by_target.pop)

@@ -86,6 +86,7 @@ class KernelNetworkSync:
         self._deferred, self._due_s = PendingNetworkChanges(), 0.0
         self._full_sync_tasks = set(self._records.rows)
         self._needs_full_sync = True
+        self._unreachable_nodes = self._blocked_overlays = frozenset[str]()
         self.applied = 0
 
     @property
@@ -99,7 +100,16 @@ class KernelNetworkSync:
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
         """Take the tasks on these nodes out of the VIPs that have others."""
-        self._view.set_unreachable_nodes(node_ids)
+        self._unreachable_nodes = node_ids
+        self._avoid_nodes()
+
+    def set_blocked_overlays(self, node_ids: frozenset[str]) -> None:
+        """Set the nodes that overlay networks do not reach. For a VIP, they are as good as unreachable."""
+        self._blocked_overlays = node_ids
+        self._avoid_nodes()
+
+    def _avoid_nodes(self) -> None:
+        self._view.set_unreachable_nodes(self._unreachable_nodes | self._blocked_overlays)
         self._on_view_changed()
 
     def _on_view_changed(self) -> None:

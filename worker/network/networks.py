@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -47,6 +47,7 @@ from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
 from swarmpy.worker.network.lost_tasks import LostTaskMonitor
 from swarmpy.worker.network.mesh.guard_sync import MeshGuardSync
 from swarmpy.worker.network.mesh.layout import MeshLayout
+from swarmpy.worker.network.peers.overlay import OverlayProber
 from swarmpy.worker.network.pending_connects import PendingConnectSweeper
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
@@ -142,6 +143,12 @@ class NodeNetworks:
             if dnat_addresses
             else None
         )
+
+    @cached_property
+    def overlays(self) -> OverlayProber:
+        """The prober of the paths from this node's tasks to those of other nodes."""
+        wirings, namespace = self._records.rows.values, self._config.namespace
+        return OverlayProber(lambda: self.kernel_sync.view, wirings, namespace, self._clock, self._rng)
 
     @property
     def problems(self) -> tuple[str, ...]:

@@ -17,13 +17,13 @@ import errno
 import itertools
 import select
 import socket
-import struct
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from swarmpy.aio.cancellation import wait_readable
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.endpoints import Transport
+from swarmpy.worker.machine.tcp_probes import hide_handshake
 
 
 class PortAddress(NamedTuple):
@@ -39,7 +39,6 @@ FIRST_RETRY_S: Final = 0.05
 PROBE_TIMEOUT_S: Final = 1.0
 MAX_CONCURRENT_PROBES: Final = 256
 HOSTS_PER_SECOND: Final = 20
-_RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER: on, 0 s
 
 
 class TcpProbeResult(enum.Enum):
@@ -172,12 +171,6 @@ async def probe_ports(
 
 def probe_socket() -> socket.socket:
     return socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-
-
-def hide_handshake(sock: socket.socket) -> None:
-    """Delay the handshake's final ACK, so that a probe is reset before a listening program sees a connection."""
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
 
 
 def _start_connect(sock: socket.socket, backend: PortAddress, source: str) -> bool:

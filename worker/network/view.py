@@ -10,6 +10,7 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import NamedTuple
 
+from swarmpy.model import endpoints
 from swarmpy.model.endpoints import Backend, EndpointsUpdate, NodeAddress, ServiceEndpoint, TaskHostPorts, Transport
 from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
@@ -192,6 +193,12 @@ class NetworkView:
     def neighbours(self, network_id: str) -> tuple[Neighbour, ...]:
         """Return each address on a network with the node that hosts it, including this node's."""
         return tuple(_neighbour(*addresses) for addresses in self._members.get(network_id, {}).values())
+
+    def remote_backends(self, network_id: str) -> Iterator[tuple[endpoints.Neighbour, str]]:
+        """Yield the running tasks of other nodes on a network, each with its address there."""
+        for task_id, (address, node_addr) in self._members.get(network_id, {}).items():
+            if node_addr != self._data_address and self._table.is_backend(task_id):
+                yield self._table.neighbours.rows[task_id], address
 
     def vip(self, network_id: str, address: IPv4Address) -> Vip | None:
         """Return the VIP at this address with its backends, or None if there is none."""

@@ -45,7 +45,7 @@ class DataPlaneConnection(Protocol):
     hello: Hello | None
 
     async def send_endpoints(self, payload: bytes) -> None: ...
-    async def send_unreachable_nodes(self, node_ids: frozenset[str]) -> None: ...
+    async def send_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str]) -> None: ...
     async def counters(self) -> Counters: ...
     async def take_traffic(self) -> tuple[Traffic, ...]: ...
     async def take_version_counts(self) -> tuple[VersionCounts, ...]: ...
@@ -130,6 +130,7 @@ class EndpointUpdateForwarder:
         self._publishing = publishing
         self._listeners: list[DataPlaneStateListener] = []
         self._unreachable_nodes: frozenset[str] = frozenset()
+        self._blocked_overlays: frozenset[str] = frozenset()
         self._unreachable_changed = asyncio.Event()
         for table in tables:
             table.reset(self._report_if_changed)
@@ -179,6 +180,11 @@ class EndpointUpdateForwarder:
         self._unreachable_changed.set()
         for table in self._tables:
             table.set_unreachable_nodes(node_ids)
+
+    def set_blocked_overlays(self, node_ids: frozenset[str]) -> None:
+        """Tell the data plane's DNS server which nodes overlay networks do not reach."""
+        self._blocked_overlays = node_ids
+        self._unreachable_changed.set()
 
     def on_session_start(self) -> None:
         """Drop queued updates. The manager resumes from the `applied` revision in the new session's hello."""
@@ -339,7 +345,7 @@ class EndpointUpdateForwarder:
         while True:
             self._unreachable_changed.clear()
             try:
-                await plane.send_unreachable_nodes(self._unreachable_nodes)
+                await plane.send_unreachable_nodes(self._unreachable_nodes, self._blocked_overlays)
             except SwarmError:
                 return  # the event stream ends too, and the next connection starts with the current set
             await self._unreachable_changed.wait()

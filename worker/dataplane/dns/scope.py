@@ -88,9 +88,11 @@ class NetworkScopedDnsView(DnsView):
         self._service_id = service_id
 
     def candidates(self, part: str, endpoint: ServiceEndpoint) -> tuple[Backend, ...]:
-        if part in ("", "tasks") and endpoint.service_id == self._service_id:
+        if part not in ("", "tasks"):
+            return super().candidates(part, endpoint)
+        if endpoint.service_id == self._service_id:
             return self.zone.table.members(endpoint.service_id)
-        return super().candidates(part, endpoint)
+        return self.zone.table.overlay_backends(endpoint.service_id)
 
     def find(self, labels: Labels) -> ResolvedName | DnsMissReason:
         if tuple(labels[-2:]) == _REVERSE:

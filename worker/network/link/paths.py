@@ -10,16 +10,14 @@ from typing import Final
 
 import structlog
 
-from swarmpy.addresses import VXLAN_PORT
+from swarmpy.addresses import ENCRYPTED_PORT_OFFSET, VXLAN_PORT
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.worker.network.link import names
 
 _log = structlog.get_logger()
 _TASK_ID: Final = re.compile(r"[\w-][\w.-]*", re.ASCII)
-_ENCRYPTED_PORT_OFFSET: Final = 1
-"""Offset from the VXLAN port of plain networks to that of encrypted ones."""
-ENCRYPTED_PORT: Final = VXLAN_PORT + _ENCRYPTED_PORT_OFFSET
+ENCRYPTED_PORT: Final = VXLAN_PORT + ENCRYPTED_PORT_OFFSET
 _VXLAN_PORT_FILE: Final = Path("network", "data-path-port")
 
 
@@ -73,7 +71,7 @@ class NodeNetworkConfig:
 
     def tunnel_port(self, *, encrypted: bool) -> int:
         """Return the VXLAN UDP port for encrypted or unencrypted networks."""
-        return self.vxlan_port + (_ENCRYPTED_PORT_OFFSET if encrypted else 0)
+        return self.vxlan_port + (ENCRYPTED_PORT_OFFSET if encrypted else 0)
 
     @property
     def netns_directory(self) -> Path:

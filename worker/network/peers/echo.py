@@ -22,7 +22,7 @@ from swarmpy.addresses import ECHO_PORT
 from swarmpy.aio.cancellation import wait_readable
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.ping import MoveNotice, PathMtu
-from swarmpy.worker.network.peers.probes import address_family
+from swarmpy.worker.machine.tcp_probes import address_family
 
 PAIRS_PER_BURST: Final = 4
 ACKS_FOR_FAILURE: Final = 8

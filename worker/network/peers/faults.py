@@ -1,17 +1,19 @@
-"""The faults that a node reports to the leader: peers that are silent, and paths that lose full-size packets."""
+"""The faults that a node reports to the leader: silent peers, blocked overlays, and MTU black holes."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from swarmpy.clock import Clock
 from swarmpy.model.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
+from swarmpy.worker.network.peers.overlay import OverlayPath
 
 TEST_INTERVAL_S: Final = 1.0
 """The pause between two MTU tests, whatever the number of peers."""
@@ -26,14 +28,20 @@ class PeerFaultFinder:
     """Tests the MTU of one peer at a time, and acknowledges the tests of others."""
 
     def __init__(
-        self, monitor: PeerMonitor, measure_mtu: Callable[[str, str], Awaitable[PathMtu | None]], clock: Clock
+        self,
+        monitor: PeerMonitor,
+        measure_mtu: Callable[[str, str], Awaitable[PathMtu | None]],
+        blocked_overlays: Mapping[OverlayPath, float],
+        clock: Clock,
     ) -> None:
         """
         Args:
             measure_mtu: `echo.measure_mtu`, for a source and a destination address.
+            blocked_overlays: `OverlayMonitor.blocked_since_s`, which the monitor keeps up to date.
         """
         self._monitor = monitor
         self._measure_mtu = measure_mtu
+        self._blocked_overlays = blocked_overlays
         self._clock = clock
         self._started_s = clock.monotonic()
         self._due_s: dict[tuple[str, str], float] = {}  # by node ID and address
@@ -46,9 +54,17 @@ class PeerFaultFinder:
         if self._clock.monotonic() - self._started_s < WARM_UP_S + first_tests_s:
             return None
         found = {fault.node_id: fault for _, fault in self._black_holes.values()}
+        found |= self._overlay_faults()
         found |= {node_id: PeerFault(node_id, silent_s) for node_id, silent_s in monitor.silent_for_s().items()}
         live = (fault for node_id, fault in found.items() if (row := monitor.nodes.get(node_id)) and not row.is_down)
         return tuple(sorted(live, key=lambda fault: -fault.duration_s)[:MAX_PEER_FAULTS])
+
+    def _overlay_faults(self) -> dict[str, PeerFault]:
+        faults: dict[str, PeerFault] = {}
+        for path, since_s in sorted(self._blocked_overlays.items(), key=lambda item: item[1]):
+            oldest = faults.get(path.node_id) or PeerFault(path.node_id, self._clock.monotonic() - since_s)
+            faults[path.node_id] = replace(oldest, blocked_overlays=(*oldest.blocked_overlays, path.kind))
+        return faults
 
     async def run(self, responder: EchoResponder) -> None:
         """Run until cancelled. A service that publishes the tests' port gets it, and the tests pause."""

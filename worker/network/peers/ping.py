@@ -1,4 +1,4 @@
-"""The node's part of `swarmpy node ping`: measures the round trip, loss and MTU of the paths to other nodes."""
+"""The node's part of `swarmpy node ping`: measures the round trip, loss and MTU to other nodes, and tests overlays."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ from swarmpy.api.v1 import ping_pb2_grpc
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import invalid, precondition
 from swarmpy.model.ping import MAX_PING_NODES, PathMeasurement
+from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was_answered
 from swarmpy.worker.network.peers.echo import measure_mtu
 from swarmpy.worker.network.peers.monitor import can_probe
-from swarmpy.worker.network.peers.probes import open_probe_socket, send_probe, was_answered
+from swarmpy.worker.network.peers.overlay import OverlayProber
 
 PROBES: Final = 20
 PROBE_INTERVAL_S: Final = 0.02
@@ -33,9 +34,10 @@ TARGETS_AT_ONCE: Final = 100
 
 
 class NodePingServicer(ping_pb2_grpc.NodePingServicer):
-    """Runs one test at a time."""
+    """Runs one test at a time. `overlays` is None on a node that has no networks."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, overlays: OverlayProber | None, clock: Clock) -> None:
+        self._overlays = overlays
         self._clock = clock
         self._turn = asyncio.Lock()
 
@@ -60,7 +62,8 @@ class NodePingServicer(ping_pb2_grpc.NodePingServicer):
             if not (times_s := times.get(target.address)):
                 return PathMeasurement(PROBES, 0)
             mtu = await measure_mtu(source, target.address, self._clock) if target.test_mtu else None
-            return PathMeasurement(PROBES, len(times_s), statistics.median(times_s), mtu)
+            blocked = () if self._overlays is None else await self._overlays.blocked_kinds(target.address)
+            return PathMeasurement(PROBES, len(times_s), statistics.median(times_s), mtu, blocked)
 
         with unwrap_exception_group():
             async with asyncio.TaskGroup() as group:

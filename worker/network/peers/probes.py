@@ -12,54 +12,9 @@ import errno
 import select
 import socket
 from dataclasses import dataclass, field
-from typing import Final
 
 from swarmpy.addresses import PROBE_PORTS
-from swarmpy.worker.network.task_liveness import hide_handshake
-
-_SEGMENTS_IN: Final = slice(140, 144)  # `tcpi_segs_in` in `struct tcp_info`
-_LOCAL_ERRORS: Final = frozenset({errno.EADDRNOTAVAIL, errno.EADDRINUSE, errno.ENOBUFS, errno.ENOMEM, errno.EAGAIN})
-
-
-def address_family(address: str) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in address else socket.AF_INET
-
-
-def open_probe_socket(source: str, port: int = 0) -> socket.socket:
-    """Return a non-blocking socket for probes from `source`. Several may have the same `port`.
-
-    Raises:
-        OSError: this node does not have the address, or has no file descriptor left.
-    """
-    sock = socket.socket(address_family(source), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    try:
-        hide_handshake(sock)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.bind((source, port))
-    except OSError:
-        sock.close()
-        raise
-    return sock
-
-
-def send_probe(sock: socket.socket, address: str, port: int) -> bool:
-    """Send a SYN. Return False if there is no route to the peer, which is as good as a lost probe.
-
-    Raises:
-        OSError: this node lacks the resources.
-    """
-    error = sock.connect_ex((address, port))
-    if error in _LOCAL_ERRORS:
-        raise OSError(error, errno.errorcode[error])
-    return error == errno.EINPROGRESS
-
-
-def was_answered(sock: socket.socket) -> bool:
-    """Return whether a probe that has ended got a reset, or a SYN-ACK from a program that listens on the port.
-
-    The error code would not tell: a firewall's ICMP rejection gives ECONNREFUSED too, but only once a second.
-    """
-    return any(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SEGMENTS_IN.stop)[_SEGMENTS_IN])
+from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was_answered
 
 
 @dataclass(slots=True)

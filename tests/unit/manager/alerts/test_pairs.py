@@ -12,7 +12,7 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.mesh import MeshReport, MeshSpec
 from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
+from swarmpy.model.ping import MAX_PEER_FAULTS, OverlayKind, PathMtu, PeerFault
 from swarmpy.model.reboot import NodeReboot, RebootStep
 from swarmpy.model.states import NodeState
 from tests.support.ping_nodes import node, with_mesh
@@ -115,3 +115,19 @@ async def test_alert_outlasts_a_leader_change_and_ends_once_all_nodes_report_no_
     healed = await find(nodes, {"n1": HEALTHY, "n2": HEALTHY}, fill=False)  # node3 runs an older release
     timers.observe(healed, {KEY}, 300.0)
     assert timers.observe(healed, {KEY}, 310.0) == ([], {KEY})
+
+
+@pytest.mark.parametrize(
+    ("kinds", "on_mesh", "fix"),
+    [
+        (["plain"], False, "allow port 4789/udp between node1 and node2, in both directions;"),
+        (["encrypted"], False, "allow port 4790/udp and ESP (IP protocol 50) between node1 and node2"),
+        (["plain", "encrypted"], True, "allow port 4789/udp and port 4790/udp on the mesh's interface"),
+    ],
+)
+async def test_blocked_overlay_names_its_port(kinds: list[str], on_mesh: bool, fix: str) -> None:
+    nodes = [with_mesh(NODE1), with_mesh(NODE2)] if on_mesh else [NODE1, NODE2]
+    fault = PeerFault("n2", 60.0, blocked_overlays=tuple(map(OverlayKind, kinds)))
+    [issue] = (await find(nodes, {"n1": FaultReport([fault])})).issues
+    assert (issue.key, issue.summary) == (KEY, "node node2 cannot exchange overlay traffic with node1")
+    assert issue.fix.startswith(fix)

@@ -188,8 +188,13 @@ def test_task_kept_on_a_node_that_is_down_has_only_its_own_name(world: DnsHarnes
 
 
 @pytest.mark.parametrize("name", ["shop_db", "tasks.shop_db", "db.shop", "tasks.db.shop", "shop_db.shop_default"])
-def test_task_on_an_unreachable_node_is_listed_only_for_its_peers(world: DnsHarness, name: str) -> None:
-    world.table.set_unreachable_nodes(frozenset({"n-127.0.0.3"}))
+@pytest.mark.parametrize("only_overlays", [False, True])
+def test_task_on_an_unreachable_node_is_listed_only_for_its_peers(
+    world: DnsHarness, name: str, only_overlays: bool
+) -> None:
+    lost = frozenset({"n-127.0.0.3"})
+    world.table.set_unreachable_nodes(*((frozenset(), lost) if only_overlays else (lost,)))
+    assert len(world.table.backends("id-shop_db")) == (2 if only_overlays else 1), "ports do not use the overlay"
     assert _asked_twice(world, name, "A", "net1") == ["10.1.0.21"]
     assert _asked_twice(world, "2.shop_db", "A", "net1") == ["10.1.0.22"]
     for_peer = make_view(world.zone, frozenset({"net1"}), "shop", "id-shop_db").find(name.split("."))

@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from swarmpy.addresses import ECHO_PORT
 from swarmpy.model.endpoints import EndpointsUpdate, ServiceEndpoint, ServicePort, Transport
 from swarmpy.model.mesh import MeshPeer
-from swarmpy.model.ping import PathMtu
+from swarmpy.model.ping import OverlayKind, PathMtu, PeerFault
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.faults import PeerFaultFinder
+from swarmpy.worker.network.peers.overlay import OverlayPath
 from tests.support.peer_monitor import OWN, B, C, running
 
 WORKS, BLACK_HOLE = PathMtu(1500, 1500), PathMtu(1400, 1500)
@@ -35,7 +36,7 @@ async def test_faults_follow_silence_and_black_holes(tmp_path: Path) -> None:
         return mtus[address]
 
     async with running(tmp_path) as rig, asyncio.TaskGroup() as group:
-        finder, responder = PeerFaultFinder(rig.monitor, measure_mtu, rig.clock), FakeResponder()
+        finder, responder = PeerFaultFinder(rig.monitor, measure_mtu, {}, rig.clock), FakeResponder()
         task = group.create_task(finder.run(cast("EchoResponder", responder)))
 
         async def faults_after(seconds: float) -> list[tuple[str, int, PathMtu | None]] | None:
@@ -66,7 +67,7 @@ async def test_service_that_publishes_the_echo_port_gets_it_and_no_test_datagram
     async with running(tmp_path) as rig, asyncio.TaskGroup() as group:
         media = ServiceEndpoint("media", "media", ports=(ServicePort(7, ECHO_PORT, Transport.UDP),))
         rig.monitor.apply_update(EndpointsUpdate(2, services=(media,)))
-        finder, responder = PeerFaultFinder(rig.monitor, measure_mtu, rig.clock), FakeResponder()
+        finder, responder = PeerFaultFinder(rig.monitor, measure_mtu, {}, rig.clock), FakeResponder()
         task = group.create_task(finder.run(cast("EchoResponder", responder)))
         await rig.clock.advance(3)
         assert not responder.addresses and not tested
@@ -74,3 +75,18 @@ async def test_service_that_publishes_the_echo_port_gets_it_and_no_test_datagram
         await rig.clock.advance(3)
         assert responder.addresses == {OWN.address} and tested
         task.cancel()
+
+
+async def test_blocked_overlays_are_one_fault_of_a_peer_unless_it_is_silent(tmp_path: Path) -> None:
+    async def measure_mtu(source: str, address: str) -> PathMtu | None:
+        return WORKS
+
+    async with running(tmp_path) as rig:
+        now_s = rig.clock.monotonic()
+        blocked = {OverlayPath("b", B.address, kind): now_s + delay_s for delay_s, kind in enumerate(OverlayKind)}
+        finder = PeerFaultFinder(rig.monitor, measure_mtu, blocked, rig.clock)
+        await rig.clock.advance(20)
+        assert finder.faults() == (PeerFault("b", 20, blocked_overlays=tuple(OverlayKind)),)
+        rig.lost.add(B.address)
+        await rig.clock.advance(5)
+        assert [(fault.node_id, fault.blocked_overlays) for fault in finder.faults() or ()] == [("b", ())]
