@@ -39,7 +39,7 @@ async def test_encrypted_overlay_across_two_hosts() -> None:
         plain = [packet for packet in packets if packet[9] == UDP and int.from_bytes(packet[22:24], "big") in TUNNELS]
         assert plain == []
         assert "mtu 1408" in swarm.run_in(one, "ip", "link").stdout
-        with swarm.dropping(swarm.nodes[1], "meta l4proto esp"):
+        with swarm.dropping(swarm.nodes[1], f"meta l4proto {ESP}"):
             await swarm.until_ping("overlay-blocked")
         await swarm.until_ping("ok")
 

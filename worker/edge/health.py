@@ -40,6 +40,7 @@ class RouteHealthCheck:
         self._source, self._clock, self._on_change = source, clock, on_change
         self._ports: list[tuple[str, int]] = []
         self._ports_changed = asyncio.Event()
+        self._checks = 0  # each check starts at the next task, so that the nodes do not all probe the same one
         self.is_cut_off: bool | None = None
 
     def set_ports(self, ports: Collection[tuple[str, int]]) -> None:
@@ -58,6 +59,7 @@ class RouteHealthCheck:
             if not self._ports:
                 await self._ports_changed.wait()
             self._ports_changed.clear()
+            self._checks += 1
             count = min(max(SERIES_PROBES, len(self._ports)), MAX_PROBES)
             try:
                 is_answered = await probe_until_answered(self._start_probe, count, self._clock)
@@ -74,7 +76,7 @@ class RouteHealthCheck:
     async def _start_probe(self, number: int) -> socket.socket | None:
         if not self._ports:
             return None
-        address, port = self._ports[number % len(self._ports)]
+        address, port = self._ports[(self._checks + number) % len(self._ports)]
         return start_probe(self._source().address_for(address) or "0.0.0.0", address, port)
 
     def _set_verdict(self, *, is_cut_off: bool) -> None:
