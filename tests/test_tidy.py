@@ -174,6 +174,7 @@ PURE: Final = (
     "manager/allocator/shares.py",
     "manager/certificates/dns_credentials.py",
     "manager/certificates/needs.py",
+    "manager/policy/overlap.py",
     "manager/policy/routes.py",
     "manager/certificates/schedule.py",
     "manager/certificates/status.py",

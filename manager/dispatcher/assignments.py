@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
+from swarmpy.manager.dispatcher.returns import may_keep_serving
 from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.probation import with_probation
@@ -91,6 +92,7 @@ class AssignmentTracker:
         self._removed_versions: list[str] = []
         self._networks: set[str] = set()
         self._removed_networks: list[str] = []
+        self._deferred_stops: set[str] | None = None
         self.stopping: set[str] = set()
         """Tasks that were asked to stop and have not reported stopping. Their worker waits for the drain watermark."""
 
@@ -102,6 +104,14 @@ class AssignmentTracker:
     def mark_dirty(self, task_id: str) -> None:
         """Mark a task as needing to be sent."""
         self._dirty[task_id] = None
+
+    def defer_stops(self) -> None:
+        """Send the tasks that `may_keep_serving` as desired until `resume_stops`, even if they are to stop."""
+        self._deferred_stops = set()
+
+    def resume_stops(self) -> None:
+        self._dirty |= dict.fromkeys(sorted(self._deferred_stops or ()))
+        self._deferred_stops = None
 
     def invalidate_version(self, version_id: str) -> None:
         """Mark a service version whose credentials or labels changed, so that it is resent with its next task."""
@@ -214,6 +224,9 @@ class AssignmentTracker:
             if network is not None:
                 self._networks.add(network.id)
                 batch.networks.append(cast(types_pb2.NetworkRow, to_proto(to_network_row(network))))
+        if self._deferred_stops is not None and not task.is_wanted and may_keep_serving(view, task):
+            self._deferred_stops.add(task.id)
+            task = replace(task, desired_state=TaskState.RUNNING, desired_reason="")
         stops = task.desired_state > TaskState.RUNNING
         if stops and not task.state.is_stopped:
             self.stopping.add(task.id)

@@ -47,7 +47,7 @@ from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import AbsenceCause, Node, client_addresses
 from swarmpy.model.route_status import EdgeNodeStatus
-from swarmpy.model.states import NodeRole, NodeState, TaskState
+from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.task import Task
 
 log = structlog.get_logger()
@@ -166,6 +166,8 @@ class Dispatcher:
             self._returns.record_return(node, self.view.all(NODES), self._clock.monotonic())
         else:
             self._returns.stop_awaiting(node.id)
+        if node.id in self._returns.waiting:
+            session.defer_stops()
         self.claims.set_volumes(session.node_id, None)
         self.record_heartbeat(session)
         return older
@@ -240,10 +242,6 @@ class Dispatcher:
         if not self._catch_up() or session.ended is not None:
             return []
         view = self.view
-        session.awaits_other_nodes = session.node_id in self._returns.waiting and any(
-            task.state is TaskState.RUNNING and not task.is_wanted
-            for task in view.find(TASKS, "node_id", session.node_id)
-        )
         messages = list(session.take_messages(view, self.endpoints, self.watermark, self.managers()))
         if (update := session.edge.take_update(view, self._edge, view.get(NODES, session.node_id))) is not None:
             messages.append(pb.ManagerMessage(edge=update))
@@ -516,7 +514,7 @@ class Dispatcher:
                 await self._clock.sleep(self.heartbeat_period_s)
                 continue
             for node_id in self._returns.release(now_s) & self._sessions.keys():
-                self._sessions[node_id].wake()
+                self._sessions[node_id].resume_stops()
             managers = {node.id for node in self.view.find(NODES, "group", MANAGERS)}
             was_partitioned = bool(self._heartbeats.partitioned)
             has_expired = bool(self._heartbeats.check(now_s, managers))

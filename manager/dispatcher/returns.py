@@ -12,8 +12,13 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
+from swarmpy.manager.policy.overlap import must_not_overlap
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import may_run_tasks, node_absence
 from swarmpy.model.node import Capability, Node
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
 
 TOGETHER_S: Final = 30.0
 """Nodes that were marked down within this time of each other probably have the same problem."""
@@ -52,6 +57,15 @@ class ReturnTracker:
             return set()
         released, self.waiting, self._awaited = self.waiting, set(), set()
         return released
+
+
+def may_keep_serving(view: StoreView, task: Task) -> bool:
+    """Return whether other nodes may send traffic to a task, and it does no harm beside its replacement."""
+    service, version = view.get(SERVICES, task.service_id), view.get(SERVICE_VERSIONS, task.service_version_id)
+    if service is None or version is None or task.state is not TaskState.RUNNING:
+        return False
+    may_overlap = not service.spec.mode.kind.is_job and not must_not_overlap(service, version, task)
+    return may_overlap and bool(task.host_ports or task.networks)
 
 
 def _is_companion(node: Node, since: float) -> bool:

@@ -74,7 +74,6 @@ class WorkerSession:
         self.supports_tunnels = supports_tunnels
         self.is_relayed = is_relayed
         self.last_heartbeat_s = 0.0
-        self.awaits_other_nodes = False  # holds back assignments; see `returns.py`
         self.ended: SwarmError | None = None
         self.edge = EdgeSubscription()
         self._assignments = AssignmentTracker(node_id, templates or TaskTemplateCache())
@@ -116,6 +115,14 @@ class WorkerSession:
 
     def release_tasks(self) -> None:
         self._holds_tasks = False
+        self._wake_if_pending()
+
+    def defer_stops(self) -> None:
+        """Let replaced tasks keep serving until `resume_stops`; see `returns.py`."""
+        self._assignments.defer_stops()
+
+    def resume_stops(self) -> None:
+        self._assignments.resume_stops()
         self._wake_if_pending()
 
     def acknowledge(self, sequence: int) -> None:
@@ -262,7 +269,7 @@ class WorkerSession:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))
         yield from self._log_settings_messages(view)  # first, since new tasks need the default log driver
-        if not self._holds_tasks and not self.awaits_other_nodes:
+        if not self._holds_tasks:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
                 yield pb.ManagerMessage(assignments=assignments)
             self._wake_if_pending()  # the rest is built after this has been sent

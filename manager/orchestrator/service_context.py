@@ -12,16 +12,16 @@ from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
+from swarmpy.manager.policy import overlap
 from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
-from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, prefers_start_first, trusted_at
+from swarmpy.manager.policy.update_policy import PAUSED, active_policy, prefers_start_first, trusted_at
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, has_affinity
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.model.absence import UNAFFECTED, Ruling, SlotData, TaskFate, rule_on_task
 from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.mounts import is_single_replica, writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_canary, is_retired, is_update_open, release_stage, requested_action
@@ -392,35 +392,10 @@ class ServiceContext:
         return is_process and any(port.port == port.target for port in task.host_ports)
 
     def is_exclusive(self, task: Task) -> bool:
-        """Return whether the task must stop before its replacement starts: it has writable mounts and the order is
-        stop-first, or its service allows only one copy.
-        """
-        service = self.service
-        if service.spec.at_most_one:
-            return True
-        config = active_policy(service) if service.update_status.state in IN_PROGRESS else service.update_policy
-        if config.order is not UpdateOrder.STOP_FIRST:
-            return False
-        version = self._version(task.spec_version)
-        return bool(writable_mounts(service.spec.task if version is None else version.task))
+        return overlap.is_exclusive(self.service, self._version(task.spec_version))
 
     def must_not_overlap(self, task: Task) -> bool:
-        """Return whether a task that leaves its node must stop before its replacement starts.
-
-        With the safe defaults, that holds if the user has chosen stop-first, and for a service that may be a scheduler:
-        a single replica that has no ports and has never listened.
-        """
-        spec = self.service.spec
-        if self.is_exclusive(task):
-            return True
-        if (
-            not self.service.has_safe_defaults
-            or spec.omitted is None
-            or spec.update.order is not UpdateOrder.STOP_FIRST
-        ):
-            return False
-        has_clients = bool(spec.routes or spec.endpoint.ports) or task.has_listened
-        return not spec.omitted.update_order or (is_single_replica(spec) and not has_clients)
+        return overlap.must_not_overlap(self.service, self._version(task.spec_version), task)
 
     def is_on_available_node(self, task: Task) -> bool:
         """Return whether the task has or had a node that accepts new tasks."""

@@ -11,12 +11,14 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.returns import RETURN_WAIT_S
 from swarmpy.manager.dispatcher.session import WorkerSession
-from swarmpy.manager.store.tables import CLUSTERS, NODE_SILENCES, NODES, TASKS
+from swarmpy.manager.store.tables import CLUSTERS, NODE_SILENCES, NODES, SERVICES, TASKS
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
-from swarmpy.model.endpoints import decoder
+from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.node import AbsenceCause, Capability, Node, NodeAbsence, NodeDescription
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.states import ModeKind, NodeState, TaskState
 from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
@@ -211,39 +213,52 @@ async def cut_off(swarm, *, seconds_apart=0.0):
     await swarm.add("a", state=NodeState.DOWN, absence=NodeAbsence(100.0))
     await swarm.add("b", state=NodeState.DOWN, absence=NodeAbsence(100.0 + seconds_apart))
     kept = Task(id="kept", service_id="s", spec_version=1, slot=2, node_id="b", state=TaskState.RUNNING, ready=True)
-    await put(
-        swarm.store, TASKS, kept, replace(kept, id="replaced", slot=1, node_id="a", desired_state=TaskState.SHUTDOWN)
-    )
+    ports = (HostPort(target=80, port=20_000),)
+    replaced = replace(kept, id="replaced", slot=1, node_id="a", desired_state=TaskState.SHUTDOWN, host_ports=ports)
+    await put(swarm.store, TASKS, kept, replaced)
 
 
-def assigned(dispatcher, session):
-    return [task.id for message in dispatcher.messages_for(session) for task in message.assignments.tasks]
+def desired_states(dispatcher, session):
+    tasks = (task for message in dispatcher.messages_for(session) for task in message.assignments.tasks)
+    return [TaskState(task.desired_state) for task in tasks]
 
 
 async def test_returning_node_keeps_its_replaced_task_until_the_others_are_back(swarm):
     await cut_off(swarm)
     async with swarm.leader() as dispatcher:
         first = connect(dispatcher, "a")
+        assert desired_states(dispatcher, first) == [TaskState.RUNNING]
         await swarm.clock.advance(RETURN_WAIT_S - 1)
-        assert assigned(dispatcher, first) == []
-        assert assigned(dispatcher, connect(dispatcher, "b")) == ["kept"]
+        assert desired_states(dispatcher, first) == []
+        connect(dispatcher, "b")
         await swarm.clock.advance(0.25)
-        assert assigned(dispatcher, first) == ["replaced"]
+        assert desired_states(dispatcher, first) == [TaskState.SHUTDOWN]
 
 
-async def test_wait_for_the_others_ends(swarm):
+async def test_wait_for_the_others_outlasts_a_new_session_and_then_ends(swarm):
     await cut_off(swarm)
     async with swarm.leader() as dispatcher:
-        first = connect(dispatcher, "a")
+        connect(dispatcher, "a")
+        await swarm.add("a")
+        session = connect(dispatcher, "a")
+        assert desired_states(dispatcher, session) == [TaskState.RUNNING]
         await swarm.clock.advance(RETURN_WAIT_S)
-        assert assigned(dispatcher, first) == ["replaced"]
+        assert desired_states(dispatcher, session) == [TaskState.SHUTDOWN]
 
 
 @pytest.mark.parametrize(("seconds_apart", "boot_id"), [(60.0, "boot"), (0.0, "rebooted")])
 async def test_no_wait_for_an_unrelated_node_or_after_a_reboot(swarm, seconds_apart, boot_id):
     await cut_off(swarm, seconds_apart=seconds_apart)
     async with swarm.leader() as dispatcher:
-        assert assigned(dispatcher, connect(dispatcher, "a", boot_id)) == ["replaced"]
+        assert desired_states(dispatcher, connect(dispatcher, "a", boot_id)) == [TaskState.SHUTDOWN]
+
+
+@pytest.mark.parametrize("fields", [{"at_most_one": True}, {"mode": ServiceMode(kind=ModeKind.REPLICATED_JOB)}])
+async def test_task_that_must_not_overlap_stops_at_once(swarm, fields):
+    await cut_off(swarm)
+    await put(swarm.store, SERVICES, Service(id="s", spec=ServiceSpec(name="web", **fields)))
+    async with swarm.leader() as dispatcher:
+        assert desired_states(dispatcher, connect(dispatcher, "a")) == [TaskState.SHUTDOWN]
 
 
 async def test_returning_node_gets_the_endpoints_on_nodes_that_are_still_down(swarm):

@@ -1,0 +1,36 @@
+"""Whether a task may run at the same time as its replacement. Pure."""
+
+from __future__ import annotations
+
+from swarmpy.manager.policy.update_policy import IN_PROGRESS, active_policy
+from swarmpy.model.mounts import is_single_replica, writable_mounts
+from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.states import UpdateOrder
+from swarmpy.model.task import Task
+
+
+def is_exclusive(service: Service, version: ServiceVersion | None) -> bool:
+    """Return whether a task of `version` must stop before its replacement starts: it has writable mounts and the order
+    is stop-first, or its service allows only one copy.
+    """
+    if service.spec.at_most_one:
+        return True
+    config = active_policy(service) if service.update_status.state in IN_PROGRESS else service.update_policy
+    if config.order is not UpdateOrder.STOP_FIRST:
+        return False
+    return bool(writable_mounts(service.spec.task if version is None else version.task))
+
+
+def must_not_overlap(service: Service, version: ServiceVersion | None, task: Task) -> bool:
+    """Return whether a task that leaves its node must stop before its replacement starts.
+
+    With the safe defaults, that holds if the user has chosen stop-first, and for a service that may be a scheduler:
+    a single replica that has no ports and has never listened.
+    """
+    spec = service.spec
+    if is_exclusive(service, version):
+        return True
+    if not service.has_safe_defaults or spec.omitted is None or spec.update.order is not UpdateOrder.STOP_FIRST:
+        return False
+    has_clients = bool(spec.routes or spec.endpoint.ports) or task.has_listened
+    return not spec.omitted.update_order or (is_single_replica(spec) and not has_clients)
