@@ -465,7 +465,12 @@ def plan_replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: b
 
 
 def _is_occupied(context: ServiceContext, tasks: Sequence[Task]) -> bool:
-    """Return whether a slot has a task that must stop before a successor that waits may start."""
+    """Return whether a slot has a task that must stop before a successor that waits may start.
+
+    An exclusive task counts even without a node, since the scheduler may place it before this plan is stored.
+    """
+    if any(task.is_wanted and not task.node_id and context.is_exclusive(task) for task in tasks):
+        return True
     return any(task.occupies_node and (not context.is_lost(task) or _blocks_successor(context, task)) for task in tasks)
 
 
