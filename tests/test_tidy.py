@@ -122,6 +122,7 @@ PURE: Final = (
     "manager/alerts/replicas.py",
     "manager/alerts/routing.py",
     "manager/alerts/shortages.py",
+    "manager/alerts/silent_nodes.py",
     "manager/alerts/tokens.py",
     "manager/alerts/unsaved_files.py",
     "manager/api/ready_events.py",

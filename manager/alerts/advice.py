@@ -61,13 +61,17 @@ class IssueAdvice(NamedTuple):
     remedies: tuple[Remedy, ...] = ()
 
 
-def for_down_node(view: StoreView, node: Node, *, has_data: bool = False) -> IssueAdvice:
+def for_down_node(
+    view: StoreView, node: Node, *, has_data: bool = False, may_run_only_copy: bool = False
+) -> IssueAdvice:
     name = shlex.quote(remedies.node_ref(view, node))  # nodes choose their own names, and users paste the command
     remove = f"`swarmpy node rm {name}`"
     if node.manager is not None:
         remove = f"`swarmpy node demote {name}` and {remove}"
     if has_data:
         remove = f"`swarmpy volume restore --lost` for the data that services had there, and then {remove}"
+    if may_run_only_copy:
+        remove = f"{remedies.confirm_off(view, node).quoted} once it is off, then {remove}"
     return IssueAdvice(
         _quote(node.message) or "it is not connected to the leader",
         f"check the machine, its network, its clock and `swarmpy info` there; if it is gone for good, run {remove}",

@@ -22,10 +22,13 @@ from swarmpy.manager.alerts.outages import (
     find_awaited_node,
     only_eligible_nodes,
     services_on,
+    unconfirmed_tasks,
+    waits_of,
     with_services,
 )
 from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
+from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
 from swarmpy.manager.alerts.unsaved_files import for_unsaved_files, reported_by_service
@@ -36,6 +39,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by, data_left_behind
+from swarmpy.model.absence import TaskFate, node_absence
 from swarmpy.model.failures import is_crash, recent_failures
 from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.helper_services import is_helper
@@ -51,6 +55,7 @@ from swarmpy.model.service import Service, version_id
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState
 from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.task import Task
+from swarmpy.model.task_waits import TaskWait
 from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeStep
 
 REBOOT_STUCK_S: Final = 600.0
@@ -140,6 +145,7 @@ def find_issues(
             is_expected = problems or (has_edge and serves_routes(node, settings))
             if is_expected and not programs.has_fault(node, ProgramUse.ROUTES):
                 _record(findings, "node", node, _check_serving_node(node, problems))
+    waits: list[TaskWait] = []
     for service in view.all(SERVICES):
         if is_helper(service.name):  # its failure is that of its service's update or restore
             continue
@@ -149,16 +155,21 @@ def find_issues(
         _record(findings, "service", service, _check_pull(view, service, denied_pulls or {}, vanished_images or {}))
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(certificates, service, has_edge, now))
-        _record(findings, "service", service, _check_tasks(view, service, down, now))
+        waits += (own_waits := waits_of(view, service, now) if down else [])
+        _record(findings, "service", service, _check_tasks(view, service, down, own_waits, now))
     _record_unsaved_files(findings, view, reports)
-    findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
-    findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
+    findings.issues += (*network_issues(view, waits), *_swarm_issues(view, certificates, now))
     _record_clocks(findings, view, clock_offsets)
     findings.issues += list(operation_issues(view, findings.issues, now))
     findings.issues = [_with_stack(view, issue) for issue in findings.issues]
     _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
+
+
+def _swarm_issues(view: StoreView, certificates: HostCertificates, now: float) -> Iterator[ClusterIssue]:
+    yield from (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
+    yield from (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
 
 
 def _record(findings: DetectedIssues, kind: str, row: Node | Service, results: _Checks) -> None:
@@ -258,7 +269,8 @@ def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: fl
             is_spare = node.spec.availability is Availability.DRAIN and node.manager is None
             severity = Severity.WARNING if is_spare else Severity.CRITICAL
             has_data = any(claim.has_data for claim in claims_by(view, "node_id", node.id))
-            found = advice.for_down_node(view, node, has_data=has_data)
+            may_run_only_copy = bool(unconfirmed_tasks(view, node))
+            found = advice.for_down_node(view, node, has_data=has_data, may_run_only_copy=may_run_only_copy)
             yield _IssueDetails(Condition.NODE_DOWN, severity, "is down", found, node.updated_at)
         return
     if node.manager is not None and not node.manager.reachable and not node.manager.learner:
@@ -301,15 +313,27 @@ def _check_serving_node(node: Node, problems: Sequence[str] | None) -> _Checks:
         yield _IssueDetails(Condition.ROUTES_FAILING, Severity.WARNING, "has a problem serving routes", found)
 
 
-def _check_tasks(view: StoreView, service: Service, down: Mapping[str, Node], now: float) -> _Checks:
+def _check_tasks(
+    view: StoreView, service: Service, down: Mapping[str, Node], waits: Sequence[TaskWait], now: float
+) -> _Checks:
+    if (unconfirmed := find_unconfirmed(waits)) is not None:
+        summary, absence = "waits for its silent node", node_absence(unconfirmed.node)
+        found, since = for_unconfirmed(view, unconfirmed), absence.since if absence else 0.0
+        # It has no `awaited_node`, since the node's alert would then replace this one, and lack its command.
+        yield _IssueDetails(Condition.CONFIRMATION_AWAITED, Severity.CRITICAL, summary, found, since)
     if service.spec.mode.kind.is_job:
         yield from _check_job(view, service, now)
+        return
+    if unconfirmed is None:
+        yield from _check_replicas(view, service, down, waits, now)
     else:
-        yield from _check_replicas(view, service, down, now)
-        yield from _check_update(view, service, now)
+        yield from (Condition.REPLICAS_MISSING, Condition.REPEATED_CRASHES, Condition.REPEATED_OOM_KILLS)
+    yield from _check_update(view, service, now)
 
 
-def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node], now: float) -> _Checks:
+def _check_replicas(
+    view: StoreView, service: Service, down: Mapping[str, Node], waits: Sequence[TaskWait], now: float
+) -> _Checks:
     tasks = view.find(TASKS, "service_id", service.id)
     count = count_replicas(service, tasks, down, now)
     if count.stuck is not None and not waits_for_missing_data(count.stuck.task):  # which has an issue of its own
@@ -322,6 +346,9 @@ def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node],
         found, awaited = _explain_stuck(
             view, service, count.stuck.task, advice.for_slot(service, count.stuck, down), now
         )
+        for wait in waits:
+            if wait.task.id == count.stuck.task.id and wait.ruling.fate is TaskFate.AWAITS_NETWORK:
+                found = for_network_wait(wait)
         yield _IssueDetails(Condition.REPLICAS_MISSING, severity, summary, found, count.stuck.since, awaited)
     elif count.ready < count.desired:
         yield Condition.REPLICAS_MISSING

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
+from swarmpy.model.absence import awaits_confirmation
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.node import Node
@@ -32,18 +34,26 @@ def services_on(view: StoreView, node: Node) -> list[Service]:
 
 def waits_of(view: StoreView, service: Service, now: float) -> list[TaskWait]:
     """Return the tasks of a service that wait for a node that is down."""
-
-    def has_data(task: Task) -> bool:
-        return any(claim.node_id == task.node_id for claim in placement_affinity(view, task).binding)
-
     tasks = view.find(TASKS, "service_id", service.id)
-    return list(find_waits(service, tasks, lambda node_id: view.get(NODES, node_id), now, has_data))
+    return find_waits(service, tasks, partial(view.get, NODES), now, partial(has_data_on_node, view))
+
+
+def has_data_on_node(view: StoreView, task: Task) -> bool:
+    """Return whether a task's slot must wait for data on the task's node."""
+    binding = placement_affinity(view, task).binding
+    return bool(binding) and binding[0].node_id == task.node_id
 
 
 def waits_on(view: StoreView, node: Node, now: float) -> list[TaskWait]:
     """Return the tasks that wait for a node, by name."""
     waits = (wait for service in services_on(view, node) for wait in waits_of(view, service, now))
     return sorted((wait for wait in waits if wait.node.id == node.id), key=lambda wait: wait.task_name)
+
+
+def unconfirmed_tasks(view: StoreView, node: Node) -> list[Task]:
+    """Return the tasks with `at_most_one` that a node may still run while it is down, even of removed services."""
+    tasks = ((task, view.get(SERVICES, task.service_id)) for task in view.find(TASKS, "node_id", node.id))
+    return [task for task, service in tasks if awaits_confirmation(service.spec if service else None, task, node)]
 
 
 def with_services(issue: ClusterIssue, services: Collection[Service]) -> ClusterIssue:

@@ -11,12 +11,14 @@ from swarmpy.model.issues import ClusterIssue, Condition, issue_key
 
 ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.NODE_DOWN: 0.0,
+    Condition.NETWORK_SUSPECTED: 0.0,
     Condition.MANAGER_UNREACHABLE: 30.0,
     Condition.DISK_USAGE: 0.0,
     Condition.MEMORY_USAGE: 120.0,
     Condition.CLOCK_WRONG: 120.0,
     Condition.STATS_MISSING: 300.0 - STATS_GRACE_S,
     Condition.REPLICAS_MISSING: 120.0,
+    Condition.CONFIRMATION_AWAITED: 30.0,  # a short cut needs no admin
     Condition.REPEATED_CRASHES: 0.0,
     Condition.REPEATED_OOM_KILLS: 0.0,
     Condition.UPDATE_FAILED: 0.0,

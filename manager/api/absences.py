@@ -7,15 +7,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import invalid, precondition
-from swarmpy.manager.alerts.outages import waits_on
+from swarmpy.manager.alerts.outages import unconfirmed_tasks, waits_on
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
-from swarmpy.model.absence import TaskFate, node_absence
+from swarmpy.model.absence import node_absence
 from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
 
 MAX_EFFECTS: Final = 50
@@ -50,7 +50,7 @@ def set_absence(tx: Transaction, ref: str, requested: NodeAbsence, now_s: float)
         node = tx.update(NODES, replace(node, absence=requested))
     after = {wait.task.id: wait for wait in waits_on(tx, node, now_s)}
     effects = [
-        f"{wait.task_name} still {after[wait.task.id].describe(now_s)}"
+        f"{wait.task_name} still {after[wait.task.id].description}"
         if wait.task.id in after
         else f"{wait.task_name} no longer waits for node {node.name}"
         for wait in before
@@ -59,11 +59,12 @@ def set_absence(tx: Transaction, ref: str, requested: NodeAbsence, now_s: float)
     return effects if hidden <= 0 else [*effects[:MAX_EFFECTS], f"and {hidden} more: see `swarmpy node ps`"]
 
 
-def check_no_only_copy_may_run(view: StoreView, node: Node, now_s: float) -> None:
+def check_no_only_copy_may_run(view: StoreView, node: Node) -> None:
     """Refuse to remove a node that may still run a task with `at_most_one`, since that task would be replaced."""
-    for wait in waits_on(view, node, now_s):
-        if wait.ruling.fate is TaskFate.AWAITS_CONFIRMATION:
-            raise precondition(
-                f"node {node.name} may still run {wait.task_name}, of which there must be at most one: make sure that "
-                f"the machine is off and run {remedies.confirm_off(view, node).quoted} first, or use --force"
-            )
+    for task in unconfirmed_tasks(view, node):
+        version = view.get(SERVICE_VERSIONS, task.service_version_id)
+        raise precondition(
+            f"node {node.name} may still run {version.name if version else task.service_id}.{task.place}, of which "
+            "there must be at most one: make sure that the machine is off and run "
+            f"{remedies.confirm_off(view, node).quoted} first, or use --force"
+        )

@@ -43,6 +43,7 @@ from swarmpy.model.detailed_events import (
     backup_events,
     gap_event,
     node_events,
+    overlap_action,
     service_events,
     task_action,
     task_event,
@@ -51,6 +52,8 @@ from swarmpy.model.detailed_events import (
 )
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.object_events import object_event
+from swarmpy.model.states import NodeState
+from swarmpy.model.task import Task
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
@@ -83,6 +86,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         self._numbers = itertools.count()
         self._recording_since = 0.0
         self._watch: Watch | None = None
+        self._returned_at: dict[str, float] = {}  # when each node last came up after being down
 
     async def run(self) -> None:
         """Record events until cancelled. It can be run again, and then reports a gap."""
@@ -124,6 +128,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                         events = []
                         if (commit := await self._next_commit(watch, ready.next_due_at)) is not None:
                             since = commit.revision
+                            self._record_pending()  # a task's event may depend on its node's return
                             events = [one for change in _distinct(commit) for one in self._visible_events(change)]
                         if events := [*ready.release(self._clock.now()), *ready.add(events)]:
                             yield pb.ListEventsResponse(events=_to_proto(events), revision=since)
@@ -171,6 +176,10 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                 buffer.add(next(self._numbers), event.attributes["service.id"], event, self._stack_of(change))
             return
         before, after = change.before, change.after
+        if change.table is NODES and after is None:
+            self._returned_at.pop(change.id, None)
+        elif change.table is NODES and before and after and before.state is NodeState.DOWN is not after.state:
+            self._returned_at[change.id] = self._time_of(change)
         if change.table not in (ALERTS, BACKUPS, UPGRADES, VOLUME_TRANSFERS) and (
             changed := object_event(after or before, before, self._time_of(change), removed=after is None)
         ):
@@ -209,9 +218,16 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
             return node_events(before, after, self._time_of(change))
         if change.table is SERVICES:
             return service_events(before, after, self._time_of(change))
-        if change.table is not TASKS or (action := task_action(before, after)) is None:
+        return self._task_events(before, after) if change.table is TASKS else ()
+
+    def _task_events(self, before: Task, after: Task) -> Iterable[NodeEvent]:
+        view, action = self._store.view(), task_action(before, after)
+        returned_at = self._returned_at.get(after.node_id, 0.0)
+        if returned_at > after.created_at and (service := view.get(SERVICES, after.service_id)) is not None:
+            slot_tasks = view.find(TASKS, "place", after.place_key)
+            action = overlap_action(service, before, after, slot_tasks, returned_at) or action
+        if action is None:
             return ()
-        view = self._store.view()
         version, node = view.get(SERVICE_VERSIONS, after.service_version_id), view.get(NODES, after.node_id)
         service_name, node_name = version.name if version else after.service_id, node.name if node else ""
         return (task_event(after, *action, service=service_name, node=node_name, at=self._clock.now()),)

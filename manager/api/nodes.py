@@ -111,7 +111,6 @@ class NodesApi:
             SwarmError: FAILED_PRECONDITION for a manager; unless forced, for a node that is not DOWN, has the only
                 copy of a replica's data, or may still run a task with `at_most_one`.
         """
-        now_s = self._clock.now()
 
         def change(tx: Transaction) -> str:
             node = find_node(tx, ref)
@@ -125,7 +124,7 @@ class NodesApi:
                 )
             if not force:
                 _check_no_data_is_abandoned(tx, node)
-                check_no_only_copy_may_run(tx, node, now_s)
+                check_no_only_copy_may_run(tx, node)
             tx.delete(NODES, node.id)
             delete_node_attachments(tx, node.id, MAX_CHANGES - 1)
             return node.id

@@ -1,7 +1,6 @@
 """The safe defaults' refusal of a stack's service that a rename would part from its data, or give a second writer.
 
 These checks see one spec, so they also cover `docker stack deploy`. `swarmpy/stack/renames.py` sees the whole file.
-With any defaults, a service with `at_most_one` is not created while a removed one of its name still has a task.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
 from swarmpy.manager.volumes.location import claims_by
@@ -46,22 +45,10 @@ def rename_conflicts(
     Args:
         others: the services that keep running, and are not declared in the same file.
     """
-    if before is None and spec.at_most_one and _has_removed_namesake(view, spec):
-        yield Problem(
-            "at_most_one",
-            f"the task of the removed service {spec.name} has not stopped yet, and at most one may run: try again "
-            "after its stop grace period",
-        )
     if STACK_LABEL not in spec.labels or not spec.task.container.mounts or not cluster_spec(view).has_safe_defaults:
         return
     messages = _second_writers(spec, others) if before is None else _empty_starts(view, spec, before.effective_spec)
     yield from (Problem(_PATH, message) for message in messages)
-
-
-def _has_removed_namesake(view: StoreView, spec: ServiceSpec) -> bool:
-    versions = (version for version in view.all(SERVICE_VERSIONS) if version.name == spec.name)
-    removed = {version.service_id for version in versions if view.get(SERVICES, version.service_id) is None}
-    return any(task.occupies_node for service_id in removed for task in view.find(TASKS, "service_id", service_id))
 
 
 def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[str]:

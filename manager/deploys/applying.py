@@ -17,6 +17,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.manager.alerts.outages import waits_of
+from swarmpy.manager.alerts.silent_nodes import find_unconfirmed
 from swarmpy.manager.deploys import backing_up
 from swarmpy.manager.deploys.results import ServiceResult
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, undoing, with_events, with_run
@@ -27,6 +29,7 @@ from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
 from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
 from swarmpy.model.release_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
 from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.renames import may_be_second_copy
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -221,7 +224,7 @@ def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:
         released = without_ports(holder.spec, ports)
         if holder.name in state.run.pruned:
             if released is not None or must_not_overlap(holder, spec, is_new=is_new and state.is_running(holder.id)):
-                return removal(state, holder, successor=name)
+                return _refuse_second_copy(state, holder, spec) or removal(state, holder, successor=name)
         elif released is not None:
             note = f"its port moves to {name}"
             return Write(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, name), released)
@@ -234,6 +237,15 @@ def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:
             message = f"{event.name} has not stopped, so {name} cannot take its place: see `swarmpy node ls`"
             return undoing(state.deploy, message, state.now_s)
     return None
+
+
+def _refuse_second_copy(state: DeployState, holder: Service, spec: ServiceSpec) -> StackDeploy | None:
+    """Undo a deploy that renames a service whose only copy is on a silent node. A removal would forget that task."""
+    wait = find_unconfirmed(waits_of(state.view, holder, state.now_s))
+    if wait is None or not may_be_second_copy(holder.spec, spec):
+        return None
+    message = f"{spec.name} cannot take the place of {holder.name}: {wait.task_name} {wait.description}"
+    return undoing(state.deploy, message, state.now_s)
 
 
 def removal(state: DeployState, service: Service, successor: str = "") -> Step:

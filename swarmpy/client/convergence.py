@@ -7,12 +7,15 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.client.completion import run_progress, run_to_wait_for
 from swarmpy.client.early_exits import EarlyExits, exit_reason
 from swarmpy.client.progress import INITIALIZING, OUTDATED, Progress, SlotProgress, state_word, trouble
 from swarmpy.client.release_reports import awaits_verdict, hook_output, release_lines, rollback_message
 from swarmpy.client.results import Change
 from swarmpy.client.rollout import Rollout, is_stopping
+from swarmpy.model.absence import node_absence
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.members import describe_wait
@@ -35,6 +38,7 @@ from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeState, RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.model.task_waits import find_waits
 from swarmpy.model.template import lasting_template, target_ports, task_template
 from swarmpy.model.verdict import VerdictState
 from swarmpy.model.wishes import desired_node_ids
@@ -62,6 +66,7 @@ class Convergence:
         self, service: Service, *, rollback: bool = False, now: float = math.inf, min_uptime_s: float = 0.0
     ) -> None:
         self._service = service
+        self._started_at = now
         self._exits, self._min_uptime_s = EarlyExits(now), min_uptime_s
         self._previous_status: UpdateStatus = service.update_status
         # A rollback already in progress was not caused by this mutation.
@@ -84,7 +89,7 @@ class Convergence:
         return self._service
 
     def reset(self, service: Service, tasks: Iterable[Task], nodes: Iterable[Node] = ()) -> None:
-        """Replace the tracked state. For `nodes`, see `needs_nodes`."""
+        """Replace the tracked state. Without `nodes`, a task on a node that is down counts as running."""
         self._nodes = {node.id: node for node in nodes}
         self._service = service
         self._tasks = {task.id: task for task in tasks if task.service_id == service.id}
@@ -195,7 +200,8 @@ class Convergence:
     def progress(self) -> Progress:
         """Return the service's progress. For a job, it is that of the run that this mutation started."""
         if self._service.spec.mode.kind.is_job and not self._removed:
-            return run_progress(self._service, self._run, self._tasks.values(), self._nodes.values())
+            progress = run_progress(self._service, self._run, self._tasks.values(), self._nodes.values())
+            return replace(progress, note=note, held_up=note) if (note := self._node_wait()) else progress
         tasks_by_slot, wanted = self._group_by_slot()
         shown = [
             self._slot_progress(place, tasks)
@@ -207,7 +213,7 @@ class Convergence:
         is_releasing = release_stage(self._service) is not ReleaseStage.NONE or awaits_hook(self._service)
         stopping = self._stopping_tasks({slot.place for slot in shown})
         converged = done == wanted == len(shown) and not is_releasing and not stopping and not self._keeps_old_tasks()
-        note = self._service.allocation_problem or describe_wait(self._service)
+        note = self._service.allocation_problem or self._node_wait() or describe_wait(self._service)
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         completed = all(slot.state is TaskState.COMPLETE for slot in shown)
         is_judged = self._status.state in _FINISHED and not self.min_uptime_s
@@ -367,6 +373,15 @@ class Convergence:
         node = self._nodes.get(task.node_id)
         return f"node {node.name} is down" if node is not None and node.state is NodeState.DOWN else ""
 
+    def _node_wait(self) -> str:
+        """Describe the first task that is not replaced while its node is down, except for the sake of its data."""
+        absences = [absence.since for absence in map(node_absence, self._nodes.values()) if absence is not None]
+        if not absences:
+            return ""
+        now = max(self._started_at, *absences)  # a wait that has ended since then shows in the tasks
+        waits = find_waits(self._service, self._tasks.values(), self._nodes.get, now)
+        return next((f"{wait.task_name} {wait.description}" for wait in waits if not wait.is_for_data), "")
+
     def _node_fault(self, task: Task) -> str:
         """Return a reason if a program of the task's node keeps the task from becoming ready."""
         if (node := self._nodes.get(task.node_id)) is None or task.ready:
@@ -433,14 +448,6 @@ class Convergence:
 def goes_by_nodes(service: Service) -> bool:
     """Return whether the service is global, with one task on each eligible node."""
     return service.spec.mode.kind.is_global
-
-
-def needs_nodes(service: Service, tasks: Iterable[Task] = ()) -> bool:
-    """Return whether the service's progress depends on nodes: it is global, tied to its nodes, or scaling down."""
-    task = service.spec.task
-    is_shrinking = len({one.slot for one in tasks if one.occupies_node}) > service.desired_replicas
-    is_tied = bool(task.placement.constraints or task.container.mounts or service.image_volumes)
-    return goes_by_nodes(service) or is_tied or is_shrinking
 
 
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:

@@ -19,6 +19,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState
 from swarmpy.model.task import Task
+from swarmpy.model.task_waits import find_waits
 
 POLL_INTERVAL_S: Final = 0.5
 STALL_TIMEOUT_S: Final = 600.0
@@ -43,8 +44,10 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
     """Implement `Client.drain`."""
     node = await client.nodes.get(ref)
     here = TaskFilter(node_ids=(node.id,))
-    wanted = [task for task in await client.tasks.list(here) if task.is_wanted]
-    displaced = {task.place_key: task.service_id for task in wanted}
+    present = [task for task in await client.tasks.list(here) if task.is_wanted or task.occupies_node]
+    affected = TaskFilter(service_ids=tuple({task.service_id for task in present}))
+    wanted = [task for task in present if task.is_wanted]
+    displaced = {task.place_key for task in wanted}
     were_ready = {task.place_key for task in wanted if task.is_endpoint}
     max_restarts = {task.place_key: task.restarts + MAX_RESTARTS for task in wanted}
     await client.nodes.update(node, replace(node.spec, availability=Availability.DRAIN))
@@ -55,14 +58,17 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
         if node.spec.availability is not Availability.DRAIN:
             raise precondition(f"the availability of node {node.name} was changed during its drain")
         services = {one.service.id: one.service for one in await client.services.list()}
-        moved = await client.tasks.list(TaskFilter(service_ids=tuple(set(displaced.values())))) if displaced else []
+        moved = await client.tasks.list(affected) if present else []
         successors = [task for task in moved if task.place_key in displaced and _must_become_ready(task, services)]
+        held = _held_by_node(node, moved, services, clock.now())
+        successors = [task for task in successors if task.place_key not in held]
         awaited = [task for task in successors if task.place_key in were_ready]  # the others may never be ready
         failing = [one for one in awaited if not one.is_endpoint and one.restarts >= max_restarts[one.place_key]]
         awaited = [task for task in awaited if task not in failing]
         waiting = next(_waits(node, await client.tasks.list(here), awaited, services), "")
         waiting = waiting or await _awaited_copy(client, node)
         pending = tuple(f"{_name(one, services)}: {one.pending_reason}" for one in successors if _has_no_node(one))
+        pending += tuple(held.values())
         if (waiting, pending) != previous:
             if waiting not in ("", previous[0]):
                 on_wait(waiting)
@@ -91,6 +97,17 @@ def _waits(
     for task in sorted(successors, key=lambda task: task.place_key):
         if not task.is_endpoint and not _has_no_node(task) and task.node_id != node.id:
             yield f"waits for {_name(task, services)} to be ready"
+
+
+def _held_by_node(node: Node, tasks: Collection[Task], services: Mapping[str, Service], now: float) -> dict[str, str]:
+    """Return the replicas that stay on a node because it is down, each with the reason, by `Task.place_key`."""
+    held = {}
+    for service in services.values() if node.state is NodeState.DOWN else ():
+        own = [task for task in tasks if task.service_id == service.id]
+        for wait in find_waits(service, own, {node.id: node}.get, now):
+            if not wait.is_for_data:
+                held[wait.task.place_key] = f"{wait.task_name}: it {wait.description}"
+    return held
 
 
 def _failing_error(

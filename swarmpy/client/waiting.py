@@ -9,14 +9,13 @@ from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from typing import Final, Protocol
 
-from swarmpy.client.convergence import Convergence, Progress, needs_nodes
+from swarmpy.client.convergence import Convergence, Progress
 from swarmpy.client.nodes import Nodes
 from swarmpy.client.results import Changes, ObjectKind
 from swarmpy.client.selection import TaskFilter
 from swarmpy.client.services import Services
 from swarmpy.client.tasks import Tasks
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import RECOVERY_WAIT_S
@@ -106,15 +105,12 @@ async def follow(
     deadline = _ProgressDeadline(limit_s, service.spec.task.container.stop_grace_period_s)
     while True:
         tasks, revision = await client.tasks.snapshot(TaskFilter(service_ids=(service.id,)))
-        kinds = [ObjectKind.SERVICE, ObjectKind.TASK]
-        nodes: list[Node] = []
-        if needs_nodes(service, tasks):
-            kinds.append(ObjectKind.NODE)
-            nodes = await client.nodes.list()
+        kinds = (ObjectKind.SERVICE, ObjectKind.TASK, ObjectKind.NODE)
+        nodes = await client.nodes.list()  # a task keeps its last state while its node is down
         state.reset((await client.services.get(service.id)).service, tasks, nodes)
         for task in state.unknown_versions().values():
             state.learn((await client.tasks.get(task.id))[1])
-        changes = client.watch(kinds=tuple(kinds), since=revision, service_id=service.id)
+        changes = client.watch(kinds=kinds, since=revision, service_id=service.id)
         try:
             async with _read_into_queue(changes, partial(client.services.get, service.id)) as queue:
                 progress = await _wait_until_stable(state, queue, monitor_s, show, deadline, until)

@@ -128,5 +128,6 @@ GLOBALS: Final[dict[str, Any]] = {
     "run_badge": status.run_badge,
     "service_badge": status.service_badge,
     "task_badge": status.task_badge,
+    "task_waits": status.task_waits,
     "version_badge": status.version_badge,
 }

@@ -17,6 +17,7 @@ from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
+from swarmpy.model.task_waits import find_waits
 
 
 class BadgeColor(enum.StrEnum):
@@ -121,6 +122,8 @@ def run_badge(run: Run) -> Badge:
 
 def service_badge(mirror: ClusterMirror, service: Service, now: float) -> Badge:
     if service.spec.mode.kind.is_job:
+        if task_waits(mirror, service, now):
+            return Badge(BadgeColor.WARN, "Waiting for a node")
         return run_badge(service.runs[-1]) if service.runs else Badge(BadgeColor.IDLE, "Scheduled")
     if (update := update_badge(service)) is not None:
         return update
@@ -143,6 +146,12 @@ def _failure_badge(tasks: Collection[Task], now: float) -> Badge | None:
     # A fast loop makes no pattern, and a task without a health check is ready between its crashes.
     is_looping = len(failures.crashes) >= PATTERN_COUNT and now - failures.crashes[-1] < SEPARATE_AFTER_S
     return Badge(BadgeColor.WARN, "Crashing") if failures.keeps_crashing or is_looping else None
+
+
+def task_waits(mirror: ClusterMirror, service: Service, now: float) -> dict[str, str]:
+    """Return why each task that waits for a node that is down does so, by task id."""
+    waits = find_waits(service, mirror.tasks_of(service.id), mirror.nodes.get, now)
+    return {wait.task.id: wait.description for wait in waits}
 
 
 def _is_starting(task: Task) -> bool:

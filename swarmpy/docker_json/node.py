@@ -79,7 +79,9 @@ def node_document(node: Node, member: ConsensusMember | None = None, roots: Sequ
             "TLSInfo": node_tls(node.security, roots),
         },
         "Status": OmitEmptyDocument(
-            {"State": enum_name(node.state), "Addr": node.addr, "DataAddr": node.data_addr}, Message=node.message
+            {"State": enum_name(node.state), "Addr": node.addr, "DataAddr": node.data_addr},
+            Message=node.message,
+            Absence=node.absence and {"Since": format_timestamp(node.absence.since), "Cause": node.absence.cause.value},
         ),
     }
     manager = node.manager and {

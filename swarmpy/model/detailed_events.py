@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from swarmpy.model.alerts import Alert
@@ -13,15 +14,19 @@ from swarmpy.model.reboot import RebootStep
 from swarmpy.model.release_progress import describe_release, release_stage
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service
+from swarmpy.model.shared_volumes import peak_tasks
 from swarmpy.model.states import NodeState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import Upgrade
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.reasons import Reason
+from swarmpy.units import format_duration
 
 GAP_KIND: Final = "events"
 """The `kind` of the marker for missing events. Its action is `gap`."""
 MAX_MESSAGE_LENGTH: Final = 300
+MIN_OVERLAP_S: Final = 1.0
+"""A shorter overlap may be only the difference between two nodes' clocks."""
 
 
 def gap_event(at: float, message: str) -> NodeEvent:
@@ -46,6 +51,34 @@ def task_action(before: Task, after: Task) -> tuple[str, str] | None:
     if after.pending_reason and not before.pending_reason and not after.node_id:
         return "pending", after.pending_reason
     return None
+
+
+def overlap_action(
+    service: Service, before: Task, after: Task, slot_tasks: Iterable[Task], returned_at: float
+) -> tuple[str, str] | None:
+    """Return the action and the message for a task that has ended, if it was replaced while its node was down.
+
+    Args:
+        slot_tasks: the tasks of its slot, in any job run.
+        returned_at: the Unix time at which its node last came up after being down.
+    """
+    if before.state.is_stopped or not after.state.is_stopped or after.exit_code is None:
+        return None  # a node that has rebooted does not know how or when its tasks ended
+    successors = (task for task in slot_tasks if after.created_at < task.created_at <= returned_at)
+    started = [task for task in successors if task.state is TaskState.RUNNING or task.exit_code is not None]
+    has_result = after.state in (TaskState.COMPLETE, TaskState.FAILED)
+    if after.iteration and has_result and any(task.iteration == after.iteration for task in started):
+        outcome = "completed" if after.state is TaskState.COMPLETE else "failed"
+        return "late-result", f"it {outcome} while its node was unreachable; its retry decides the run's result"
+    if service.spec.at_most_one or service.spec.mode.kind.is_global or peak_tasks(service.spec) != 1:
+        return None
+    overlap_s = after.status_at - min((task.ready_since or task.status_at for task in started), default=math.inf)
+    if overlap_s < MIN_OVERLAP_S:
+        return None
+    return "two-copies", (
+        f"two copies ran for about {format_duration(round(overlap_s))}, since it kept running while its node was "
+        "unreachable; to prevent that, set --at-most-one, or `x-swarmpy.at_most_one` in a stack file"
+    )
 
 
 def task_event(task: Task, action: str, message: str, *, service: str, node: str, at: float) -> NodeEvent:

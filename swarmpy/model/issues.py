@@ -22,6 +22,7 @@ class Condition(enum.StrEnum):
     """The type of an issue. The values are stored and sent to webhooks, so they must never be renamed."""
 
     NODE_DOWN = "node_down"
+    NETWORK_SUSPECTED = "network_suspected"
     MANAGER_UNREACHABLE = "manager_unreachable"
     DISK_USAGE = "disk_usage"
     MEMORY_USAGE = "memory_usage"
@@ -29,6 +30,7 @@ class Condition(enum.StrEnum):
     STATS_MISSING = "stats_missing"
     PORT_UNSERVED = "port_unserved"
     REPLICAS_MISSING = "replicas_missing"
+    CONFIRMATION_AWAITED = "confirmation_awaited"
     REPEATED_CRASHES = "repeated_crashes"
     REPEATED_OOM_KILLS = "repeated_oom_kills"
     PORT_CLOSED = "port_closed"
@@ -90,12 +92,12 @@ class Remedy(Model, frozen=True):
 
 
 class ClusterIssue(Model, frozen=True):
-    """A current problem of one node, service, token, backup target, DNS zone or operation.
+    """A current problem of one node, service, token, backup target, DNS zone or operation, or of the swarm.
 
     `key` identifies the issue for as long as it lasts. `kind` is the type of the object: `node`, `service`, `token`,
-    `target` for a backup target, `zone`, or `operation` for one that concerns the whole cluster. `object_id` and `name`
-    are the object's, and `stack` is a service's. `services` names those that a node's issue affects. `since` is the
-    Unix time at which the issue began, or 0 if unknown. Until the Unix time `muted_until`, it causes no alert.
+    `target` for a backup target, `zone`, `operation` for one that concerns the whole cluster, or `swarm`. `object_id`
+    and `name` are the object's, and `stack` is a service's. `services` names those that an outage affects. `since` is
+    the Unix time at which the issue began, or 0 if unknown. Until the Unix time `muted_until`, it causes no alert.
 
     `summary`, `cause` and `fix` are plain text. `cause` may quote a task's output. `fix` puts commands in backticks.
     `remedies` has those commands that end the issue, as data, with the best first. It is empty if only a change outside

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from swarmpy.model.absence import Ruling, SlotData, TaskFate, rule_on_task
+from swarmpy.model.absence import JOB_WAIT_S, NETWORK_WAIT_S, Ruling, SlotData, TaskFate, rule_on_task
+from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
-from swarmpy.units import human_duration
 
 
 class TaskWait(NamedTuple):
@@ -26,21 +26,30 @@ class TaskWait(NamedTuple):
     def task_name(self) -> str:
         return f"{self.service.name}.{self.task.place}"
 
-    def describe(self, now: float) -> str:
-        """Return what the task waits for and how to end that, to follow its name. `now` is the Unix time."""
-        waits, name = f"waits for node {self.node.name}, which", shlex.quote(self.node.name)
-        if self.ruling.fate is TaskFate.AWAITS_DATA:
-            return f"{waits} has its data"
-        confirm = f"if the machine is off, an admin can run `swarmpy node confirm-off {name}`"
-        if self.ruling.fate is TaskFate.AWAITS_CONFIRMATION:
-            return f"{waits} is down but may still run the only copy; {confirm}"
-        left = human_duration(max(self.ruling.until - now, 1.0)).lower()
-        if self.ruling.fate is TaskFate.AWAITS_RESULT:
-            return f"{waits} is down but may still run the job; it is given up in {left}, or {confirm}"
-        return (
-            f"{waits} fell silent together with most workers; it is replaced in {left}, or when an admin runs "
-            f"`swarmpy node replace-tasks {name}`"
-        )
+    @property
+    def is_for_data(self) -> bool:
+        return self.ruling.fate is TaskFate.AWAITS_DATA
+
+    @property
+    def reason(self) -> str:
+        """What the task waits for, to follow its name."""
+        why = {
+            TaskFate.AWAITS_CONFIRMATION: "is down but may still run the only copy",
+            TaskFate.AWAITS_DATA: "has its data",
+            TaskFate.AWAITS_RESULT: f"is down but may still run the job, for up to {JOB_WAIT_S / 60:.0f} minutes",
+            TaskFate.AWAITS_NETWORK: f"fell silent with most workers, for up to {NETWORK_WAIT_S / 60:.0f} minutes",
+        }
+        return f"waits for node {self.node.name}, which {why[self.ruling.fate]}"
+
+    @property
+    def description(self) -> str:
+        """`reason`, and the command that ends the wait. No command is suggested that would give up data."""
+        if self.is_for_data:
+            return self.reason
+        name = shlex.quote(self.node.name)
+        if self.ruling.fate is TaskFate.AWAITS_NETWORK:
+            return f"{self.reason}; to replace it now, an admin can run `swarmpy node replace-tasks {name}`"
+        return f"{self.reason}; if the machine is off, an admin can run `swarmpy node confirm-off {name}`"
 
 
 def find_waits(
@@ -48,26 +57,29 @@ def find_waits(
     tasks: Collection[Task],
     get_node: Callable[[str], Node | None],
     now: float,
-    has_data: Callable[[Task], bool] = lambda _: False,
-) -> Iterator[TaskWait]:
-    """Yield the waits of a service's tasks, except those of tasks that already have a replacement.
+    has_data: Callable[[Task], bool] | None = None,
+) -> list[TaskWait]:
+    """Return the waits of a service's tasks by slot, except those of tasks that already have a replacement.
 
     Args:
         tasks: all tasks of the service.
         now: the Unix time.
-        has_data: returns whether a task's slot depends on data on the task's node.
+        has_data: returns whether a task's slot depends on data on the task's node. Clients, which do not know where
+            the data is, leave that to the service's settings.
     """
-    for task in tasks:
-        node = get_node(task.node_id) if task.occupies_node else None
-        if node is None or node.state is not NodeState.DOWN:
-            continue
-        data = SlotData.REQUIRED if has_data(task) else SlotData.NONE
+    nodes = ((task, get_node(task.node_id)) for task in tasks if task.occupies_node)
+    silent = [(task, node) for task, node in nodes if node is not None and node.state is NodeState.DOWN]
+    if not silent:
+        return []
+    latest = {task.place: task for task in sorted(tasks, key=lambda task: task.created_at) if task.is_wanted}
+    is_tied = any(map(service.waits_for, local_mounts(service.effective_spec.task)))
+    waits = []
+    for task, node in sorted(silent, key=lambda pair: pair[0].place):
+        data = SlotData.REQUIRED if (has_data(task) if has_data else is_tied) else SlotData.NONE
         ruling = rule_on_task(service.spec, task, node, now, data=data)
+        is_replaceable = bool(task.slot or task.iteration)  # no other node could run a global service's task
         # The successor of the only copy is held back, so that task is awaited even if it is no longer wanted.
-        if ruling.fate is TaskFate.AWAITS_CONFIRMATION or (ruling.is_waiting and _is_latest(task, tasks)):
-            yield TaskWait(service, task, node, ruling)
-
-
-def _is_latest(task: Task, tasks: Collection[Task]) -> bool:
-    others = (other for other in tasks if other.is_wanted and other.created_at > task.created_at)
-    return task.is_wanted and all(other.place != task.place for other in others)
+        is_awaited = latest.get(task.place) is task or ruling.fate is TaskFate.AWAITS_CONFIRMATION
+        if ruling.is_waiting and is_replaceable and is_awaited:
+            waits.append(TaskWait(service, task, node, ruling))
+    return waits

@@ -57,5 +57,5 @@ def confirm_off(session: Session, refs: Sequence[str], yes: bool) -> int:
 
 
 def _print_effects(session: Session, node: Node, effects: Sequence[str]) -> None:
-    for line in effects or [f"no task waits for node {node.name}"]:
+    for line in effects or [f"no task is left waiting for node {node.name}"]:
         session.echo(line)

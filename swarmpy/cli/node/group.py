@@ -27,7 +27,7 @@ from swarmpy.docker_json.node import node_document
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.cluster import RootCA
 from swarmpy.model.labels import has_labels, parse_label_filters
-from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.node import AbsenceCause, Node, NodeSpec
 from swarmpy.model.rotation import issuing_digest
 from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
 from swarmpy.parsing.choices import parse_choice
@@ -86,6 +86,8 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
     columns = COLUMNS | {"REBOOT": "Reboot"} if any(one.reboot_text for one in nodes) else COLUMNS
     if any(one.mesh_text for one in nodes):
         columns = columns | {"MESH": "Mesh"}
+    if any(listed.absence and listed.absence.cause is not AbsenceCause.SILENT for listed in nodes):
+        columns = columns | {"ABSENCE": "Absence"}
     show_list(session, columns | {"UPGRADE": "Upgrade"} if steps else columns, rows, format_=format_, quiet=quiet)
 
 
@@ -290,6 +292,7 @@ def _row(one: Node, local_node_id: str, root_ca: RootCA) -> dict[str, Any]:
         else "Unreachable",
         "EngineVersion": one.description.engine_version,
         "Addr": one.addr,
+        "Absence": one.absence.cause.capitalize() if one.absence else "",
         "Reboot": one.reboot_text.capitalize(),
         "Mesh": one.mesh_text.capitalize(),
         "TLSStatus": "Unknown" if not one.description.hostname else "Ready" if is_current else "Needs Rotation",

@@ -9,13 +9,18 @@ from swarmpy import units
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.mesh import MeshReport, NodeMesh
-from swarmpy.model.node import ManagerStatus, Node
+from swarmpy.model.node import AbsenceCause, ManagerStatus, Node
 from swarmpy.model.states import enum_name
 
 if TYPE_CHECKING:
     from swarmpy.client import ConsensusMember
 
 _LABEL_WIDTH = 24
+_CAUSES = {
+    AbsenceCause.SILENT: "Silent (it may still run its tasks)",
+    AbsenceCause.NETWORK: "Network (it fell silent with most workers, and may still run its tasks)",
+    AbsenceCause.OFF: "Off (it runs no tasks)",
+}
 
 
 def format_node(node: Node, member: ConsensusMember | None = None) -> str:
@@ -35,6 +40,9 @@ def _lines(node: Node, member: ConsensusMember | None) -> Iterator[str]:
     yield _line("State", node.status_text, 1)
     if node.message:
         yield _line("Message", node.message, 1)
+    if node.absence is not None:
+        yield _line("Down Since", format_timestamp(node.absence.since), 1)
+        yield _line("Cause", _CAUSES[node.absence.cause], 1)
     if description.program_faults:
         yield _line("Programs", describe_faults(description.program_faults), 1)
     yield _line("Availability", enum_name(node.spec.availability).title(), 1)

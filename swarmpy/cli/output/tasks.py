@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -35,6 +36,7 @@ from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import NodeState, TaskState, enum_name
 from swarmpy.model.task import Task
+from swarmpy.model.task_waits import TaskWait, find_waits
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -101,19 +103,33 @@ class TaskListing:
         ports = {service.id: port_errors_by_node(service, found) for service in known.values()}
         return cls(tasks, known, {node.id: node for node in found}, templates, ports)
 
-    def status_reason(self, task: Task) -> str:
+    def node_waits(self, now: float) -> dict[str, TaskWait]:
+        """Return the waits for nodes that are down, by task ID. `now` is the Unix time."""
+        by_service: defaultdict[str, list[Task]] = defaultdict(list)
+        for task in self.tasks:
+            by_service[task.service_id].append(task)
+        return {
+            wait.task.id: wait
+            for service in self.services.values()
+            for wait in find_waits(service, by_service[service.id], self.nodes.get, now)
+        }
+
+    def status_reason(self, task: Task, wait: TaskWait | None = None) -> str:
         """Return what the task waits for and its status reason, or else an error about a port that is not served."""
         ports = self.unserved.get(task.service_id, {}) if task.is_wanted else {}
-        reason = "; ".join(filter(None, (self._wait_reason(task), task_status_reason(task))))
+        reason = "; ".join(filter(None, (self._wait_reason(task, wait), task_status_reason(task))))
         return reason or ports.get(task.node_id) or next(iter(ports.values()), "")
 
-    def _wait_reason(self, task: Task) -> str:
-        """Return why a task is not replaced: its node with its data is down, or another member is missing."""
+    def _wait_reason(self, task: Task, wait: TaskWait | None) -> str:
+        """Return why a task is not replaced: its node is down, or another member is missing."""
+        if wait is not None and not wait.is_for_data:
+            return wait.description
         service, node = self.services.get(task.service_id), self.nodes.get(task.node_id)
-        if service is None or node is None or not task.is_wanted or not task.slot:
+        if service is None or node is None or not task.is_wanted:
             return ""
-        template = service.spec.task
-        if node.state is NodeState.DOWN and (mounts := local_mounts(template)):
+        if node.state is NodeState.DOWN:
+            if not (task.slot and (mounts := local_mounts(service.effective_spec.task))):
+                return f"node {node.name} is down"
             reason = f"waits for node {node.name}, which has its data: the node is down"
             if service.spec.backup is not None:
                 reason += "; to restore it, see `swarmpy alert issues`"
@@ -146,10 +162,10 @@ def show_tasks(session: Session, listing: TaskListing, view: TaskTableOptions) -
         return (*slot, retired, -task.created_at, -task.version)
 
     ordered = sorted(selected, key=sort_key)
-    rows = []
+    rows, waits = [], listing.node_waits(session.now())
     for _, tasks in groupby(ordered, key=lambda t: (t.service_id, t.slot, t.pinned_to)):
         for position, task in enumerate(tasks):
-            rows.append(_row(session, listing, task, view, indented=position > 0))
+            rows.append(_row(session, listing, task, waits.get(task.id), view, indented=position > 0))
     columns = {
         "ID": "ID",
         "NAME": "Name",
@@ -164,11 +180,11 @@ def show_tasks(session: Session, listing: TaskListing, view: TaskTableOptions) -
 
 
 def _row(
-    session: Session, listing: TaskListing, task: Task, view: TaskTableOptions, *, indented: bool
+    session: Session, listing: TaskListing, task: Task, wait: TaskWait | None, view: TaskTableOptions, *, indented: bool
 ) -> dict[str, Any]:
     name = f"{task.service_id if view.no_resolve else listing.service_name(task)}.{task.place}"
     template = listing.templates.get(task.service_version_id)
-    reason = listing.status_reason(task)
+    reason = listing.status_reason(task, wait)
     in_table = is_table_format(view.format_)
     service = listing.services.get(task.service_id)
     if in_table and service is not None and task.is_wanted and is_canary(service, task):

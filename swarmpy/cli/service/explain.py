@@ -11,6 +11,7 @@ import click
 from swarmpy.cli.output import table
 from swarmpy.cli.output.formats import json_option, show_json
 from swarmpy.cli.session import Session
+from swarmpy.model.task_waits import TaskWait, find_waits
 from swarmpy.model.verdict import NodeVerdict
 
 if TYPE_CHECKING:
@@ -26,14 +27,16 @@ if TYPE_CHECKING:
 def explain(session: Session, ref: str, as_json: bool) -> None:
     """Show for each node whether the service's next task can be scheduled there, and why."""
 
-    async def work(client: Client) -> tuple[Service, list[Task], tuple[NodeVerdict, ...]]:
+    async def work(client: Client) -> tuple[Service, list[Task], list[TaskWait], tuple[NodeVerdict, ...]]:
         from swarmpy.client import TaskFilter
 
         service = (await client.services.get(ref)).service
         tasks = await client.tasks.list(TaskFilter(service_ids=(service.id,)))
-        return service, tasks, await client.services.explain(service.id)
+        nodes = {node.id: node for node in await client.nodes.list()}
+        waits = find_waits(service, tasks, nodes.get, session.now())
+        return service, tasks, waits, await client.services.explain(service.id)
 
-    service, tasks, verdicts = session.run(work)
+    service, tasks, waits, verdicts = session.run(work)
     tasks_by_node: defaultdict[str, list[str]] = defaultdict(list)
     pending: list[tuple[str, str]] = []
     for task in sorted(tasks, key=lambda task: task.place):
@@ -45,8 +48,11 @@ def explain(session: Session, ref: str, as_json: bool) -> None:
     if as_json:
         nodes = [_node_document(one, tasks_by_node[one.node_id], is_global=is_global) for one in verdicts]
         waiting = [{"Task": name, "Reason": reason} for name, reason in pending]
-        show_json(session, {"Service": service.name, "Pending": waiting, "Nodes": nodes})
+        held = [{"Task": wait.task_name, "Reason": wait.description} for wait in waits]
+        show_json(session, {"Service": service.name, "Pending": waiting, "Waiting": held, "Nodes": nodes})
         return
+    for wait in waits:
+        session.echo(f"{wait.task_name} {wait.description}")
     for name, reason in pending:
         session.echo(f"{name} is pending: {reason}")
     session.echo(table.render(verdict_rows(verdicts, tasks_by_node, on_each_node=is_global)))

@@ -26,6 +26,8 @@ _ACTIONS: Final = {
     "fail": (BadgeColor.BAD, "failed"),
     "oom": (BadgeColor.BAD, "ran out of memory"),
     "lost": (BadgeColor.BAD, "was lost"),
+    "two-copies": (BadgeColor.WARN, "ran at the same time as its replacement"),
+    "late-result": (BadgeColor.WARN, "ended after its retry had started"),
     "up": (BadgeColor.GOOD, "came up"),
     "down": (BadgeColor.BAD, "went down"),
     "reachable": (BadgeColor.GOOD, "became reachable"),

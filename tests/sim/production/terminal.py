@@ -53,7 +53,8 @@ async def run_command(cluster: SimulatedCluster, *arguments: str, answer: str | 
     session = _RelayedSession(
         out=output, err=output, environ={}, state_dir=_NOWHERE, clock=cluster.clock, stdin=lambda: keyboard
     )
-    session.requests, session.now = requests, cluster.clock.now
+    loop = asyncio.get_running_loop()  # the command's thread has none
+    session.requests, session.now = requests, lambda: loop.time() + cluster.clock.skipped_s
     thread = threading.Thread(target=lambda: requests.put(main.run(arguments, session)), daemon=True)
     thread.start()
     client = connect(cluster)

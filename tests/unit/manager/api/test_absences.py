@@ -53,7 +53,7 @@ async def test_replace_tasks_releases_neither_a_job_nor_the_only_copy() -> None:
         await lose_node(harness, NETWORK)
         beat, report, web = await set_cause(harness, SILENT)
         assert beat.startswith("beat.1 still waits for node w1, which is down but may still run the only copy")
-        assert "still waits" in report and "it is given up in 5 minutes" in report
+        assert "still waits" in report and "for up to 5 minutes" in report
         assert web == "web.1 no longer waits for node w1"
         assert await set_cause(harness, OFF) == [f"{name}.1 no longer waits for node w1" for name in ("beat", "report")]
 

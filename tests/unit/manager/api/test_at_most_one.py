@@ -10,19 +10,17 @@ from swarmpy.docker_json.extension_fields import preserve_extension_fields
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
-from swarmpy.manager.store.tables import SERVICES, TASKS
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model import features
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.restrictions import describe_undo, keep_restrictions
 from swarmpy.model.service import Service
 from swarmpy.model.spec import OmittedSettings, PortSpec, Schedule, ServiceMode, ServiceSpec, UpdateConfig
-from swarmpy.model.states import ConcurrencyPolicy, ModeKind, TaskState, UpdateOrder
-from swarmpy.model.task import Task
+from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
 from swarmpy.model.validate import validate_service
 from swarmpy.rpc.convert import fill
 from tests.support.api import ControlApiHarness, api, expect_error, set_feature_level, web_spec
-from tests.support.store import put
 
 PLAIN = web_spec("beat", replicas=1, ports=(PortSpec(target=80, published=8080),))
 BEAT = replace(PLAIN, at_most_one=True)
@@ -128,14 +126,3 @@ async def test_the_key_needs_upgraded_managers_and_replaces_no_task() -> None:
         await update(harness, BEAT)
         assert (stored(harness).spec, stored(harness).spec_version) == (BEAT, 1)
         assert "only in at-most-one" in (await expect_error(harness.roll_back(stored(harness)))).message
-
-
-async def test_a_removed_service_cannot_be_created_again_until_its_task_has_stopped() -> None:
-    async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
-        service = await harness.create(BEAT)
-        (task,) = await put(harness.store, TASKS, Task("t", service.id, 1, 1, node_id="w", state=TaskState.RUNNING))
-        await harness.remove("beat")
-        assert "has not stopped yet" in (await expect_error(harness.create(BEAT))).message
-        await put(harness.store, TASKS, replace(task, state=TaskState.SHUTDOWN))
-        await harness.create(BEAT)

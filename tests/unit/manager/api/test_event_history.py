@@ -18,7 +18,7 @@ from swarmpy.model.job import Run
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import ServiceMode, ServiceSpec
-from swarmpy.model.states import NodeState, RunState, TaskState, UpdateState
+from swarmpy.model.states import ModeKind, NodeState, RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.store import put, running_store
@@ -179,3 +179,50 @@ async def test_an_alert_is_one_event_however_many_receivers_get_it() -> None:
         )
         events = [event for event in (await listed(detailed=True)).events if event.kind == "service"]
     assert [(event.id, event.action) for event in events] == [("s", "alert: firing"), ("s", "alert: resolved")]
+
+
+JOB = ServiceSpec(name="web", mode=ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1))
+KILLED = {"state": TaskState.SHUTDOWN, "exit_code": -15, "status_at": 1157.0}
+
+
+async def events_after_outage(spec: ServiceSpec, end: dict, *, was_down: bool = True, **successor) -> list[tuple]:
+    """Return the events of a task's end. It was replaced at 1100, and its node is back at 1150."""
+    iteration = int(spec.mode.kind.is_job)
+    original = replace(RUNNING, created_at=1000.0, iteration=iteration, desired_state=TaskState.SHUTDOWN)
+    replacement = replace(RUNNING, id="new", node_id="m", created_at=1099.0, status_at=1100.0, iteration=iteration)
+    node = Node(id="n", state=NodeState.DOWN if was_down else NodeState.UNKNOWN)
+    async with running_store() as store, recording(store) as listed:
+        await put(store, SERVICES, replace(WEB, spec=spec))
+        await put(store, TASKS, replace(replacement, **successor))
+        await change(store, NODES, node, state=NodeState.READY, updated_at=1150.0)
+        await change(store, TASKS, original, **end)
+        events = await detailed(listed)
+    return [(event.action, event.attributes["message"]) for event in events if event.kind == "task"]
+
+
+async def test_an_event_says_for_how_long_two_copies_ran() -> None:
+    ((action, message),) = await events_after_outage(WEB.spec, KILLED)
+    assert action == "two-copies" and "for about 57s" in message and "x-swarmpy.at_most_one" in message
+
+
+@pytest.mark.parametrize(
+    ("spec", "end", "options"),
+    [
+        pytest.param(WEB.spec, KILLED | {"exit_code": None}, {}, id="the node has rebooted"),
+        pytest.param(WEB.spec, KILLED | {"status_at": 1050.0}, {}, id="it had exited before"),
+        pytest.param(WEB.spec, KILLED, {"state": TaskState.PREPARING}, id="the replacement has not started"),
+        pytest.param(WEB.spec, KILLED, {"was_down": False}, id="an update while the node restarts"),
+        pytest.param(WEB.spec, KILLED, {"created_at": 1151.0, "status_at": 1152.0}, id="a later update"),
+        pytest.param(replace(WEB.spec, mode=ServiceMode(replicas=2)), KILLED, {}, id="several replicas"),
+    ],
+)
+async def test_no_event_claims_two_copies_without_cause(spec: ServiceSpec, end: dict, options: dict) -> None:
+    assert await events_after_outage(spec, end, **options) == []
+
+
+async def test_a_result_is_late_only_once_a_retry_has_started() -> None:
+    completed = {"state": TaskState.COMPLETE, "exit_code": 0, "status_at": 1050.0}
+    ((action, message),) = await events_after_outage(JOB, completed)
+    assert action == "late-result" and "completed" in message
+    assert await events_after_outage(JOB, completed, state=TaskState.PENDING) == []
+    assert await events_after_outage(JOB, completed, iteration=2) == []

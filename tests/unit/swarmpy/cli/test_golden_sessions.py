@@ -12,7 +12,7 @@ import pytest
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import UnservedPort
+from swarmpy.model.node import AbsenceCause, NodeAbsence, UnservedPort
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.states import NodeState, TaskState, UpdateState
 from tests.support.control import NOW, FakeCluster, fake_id, run_all
@@ -87,6 +87,11 @@ class Director:
     def do_node(self, name: str) -> None:
         """node NAME: a worker that is down."""
         self._cluster.add_node(name, state=NodeState.DOWN)
+
+    def do_absent(self, cause: str) -> None:
+        """absent CAUSE: the first node, which has the tasks, is down."""
+        first, absence = next(iter(self._cluster.nodes.values())), NodeAbsence(NOW, AbsenceCause(cause))
+        self._cluster.put(msgspec.structs.replace(first, state=NodeState.DOWN, absence=absence))
 
     def do_worker(self, name: str) -> None:
         """worker NAME: one that takes tasks."""

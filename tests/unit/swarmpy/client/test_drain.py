@@ -38,6 +38,8 @@ class Cluster:
     def monotonic(self) -> float:
         return self._now_s
 
+    now = monotonic
+
     async def sleep(self, delay_s: float) -> None:
         self._now_s += delay_s
         self._states = self._states[1:] or self._states

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from swarmpy.client import Client
-from swarmpy.client.convergence import Convergence, Progress, needs_nodes, state_word
+from swarmpy.client.convergence import Convergence, Progress, state_word
 from swarmpy.client.results import Change
 from swarmpy.client.waiting import converge, tasks_gone
 from swarmpy.errors import Code, SwarmError
@@ -104,7 +104,6 @@ def test_an_update_has_not_converged_while_the_managers_keep_an_old_task() -> No
 
 def test_scaling_to_zero_waits_for_the_last_task_unless_its_node_is_down() -> None:
     service, leaving = make_service(0), make_task(1, desired_state=TaskState.REMOVE, node_id="n")
-    assert needs_nodes(service, [leaving])
     state = Convergence(service)
     for node_state, is_done in ((NodeState.READY, False), (NodeState.DOWN, True)):
         state.reset(service, [leaving], [Node(id="n", spec=NodeSpec(), state=node_state)])

@@ -397,6 +397,16 @@ async def test_commands_use_the_id_of_a_node_whose_name_is_ambiguous():
         assert "--availability drain single" in (await get(http, "/nodes/n3")).text
 
 
+async def test_a_job_on_a_silent_node_is_shown_as_waiting_with_the_reason():
+    mode = spec.ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1)
+    job = Service("s1", spec.ServiceSpec("report", mode=mode, at_most_one=True), runs=(Run(1, 1),))
+    task = Task("t1", "s1", 1, 1, node_id="n1", iteration=1, state=TaskState.RUNNING)
+    node = Node("n1", state=NodeState.DOWN, description=NodeDescription("far"))
+    async with dashboard(FakeClient(job, task, node)) as (http, _, _):
+        page = (await get(http, "/services/report?tab=tasks")).text
+    assert "Waiting for a node" in page and "swarmpy node confirm-off far" in page
+
+
 async def test_a_rebooting_node_is_not_shown_as_down():
     away = Node("n1", state=NodeState.DOWN, reboot=NodeReboot(RebootStep.REBOOTING))
     due = Node("n2", state=NodeState.READY, description=NodeDescription("due", capabilities=(REBOOT_REQUIRED,)))

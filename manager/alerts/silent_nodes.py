@@ -1,0 +1,72 @@
+"""The issues of tasks that wait for a silent node, for the network's sake or because they are the only copy. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.outages import has_data_on_node, with_services
+from swarmpy.manager.policy import remedies
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.absence import TaskFate
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.task_waits import TaskWait
+from swarmpy.security.server_certificates import format_time
+
+MAX_NAMED_NODES: Final = 100
+"""The most nodes in one command. Once it has run, the issue names the next ones."""
+SWARM: Final = "swarm"
+
+
+def network_issues(view: StoreView, waits: Iterable[TaskWait]) -> Iterator[ClusterIssue]:
+    """Yield one issue for the swarm if any of these tasks wait for the network."""
+    held = [wait for wait in waits if wait.ruling.fate is TaskFate.AWAITS_NETWORK]
+    if not held:
+        return
+    nodes = sorted({wait.node.id: wait.node for wait in held}.values(), key=lambda node: node.name)
+    remedy = remedies.replace_tasks(view, nodes[:MAX_NAMED_NODES])
+    rest = f", and then the command for the other {len(nodes) - MAX_NAMED_NODES}" if nodes[MAX_NAMED_NODES:] else ""
+    tasks = "1 task that may still be running is" if len(held) == 1 else f"{len(held)} tasks that may still run are"
+    issue = ClusterIssue(
+        key=issue_key(Condition.NETWORK_SUSPECTED, SWARM),
+        severity=Severity.WARNING.value,
+        kind=SWARM,
+        object_id=SWARM,
+        name=SWARM,
+        summary="most workers fell silent together",
+        cause=f"the network is the likely cause, so {tasks} not replaced before "
+        f"{format_time(min(wait.ruling.until for wait in held))}, unless a service needs them sooner",
+        fix=f"check the network between the managers and the workers; if the machines are gone, run {remedy.quoted}"
+        + rest,
+        since=min(node.absence.since for node in nodes if node.absence),
+        condition=Condition.NETWORK_SUSPECTED.value,
+        remedies=(remedy,),
+    )
+    yield with_services(issue, [wait.service for wait in held])
+
+
+def find_unconfirmed(waits: Iterable[TaskWait]) -> TaskWait | None:
+    """Return the wait of a service's only copy, unless the service is scaled to zero."""
+    unconfirmed = (wait for wait in waits if wait.ruling.fate is TaskFate.AWAITS_CONFIRMATION)
+    return next((wait for wait in unconfirmed if wait.service.desired_replicas), None)
+
+
+def for_unconfirmed(view: StoreView, wait: TaskWait) -> IssueAdvice:
+    name, confirm = wait.node.name, remedies.confirm_off(view, wait.node)
+    data = "; after that, it still waits for its data on that node" if has_data_on_node(view, wait.task) else ""
+    return IssueAdvice(
+        f"node {name} is down but may still run task {wait.task_name}, and at most one may run",
+        f"have an admin bring {name} back, or power it off and then run {confirm.quoted}; if the machine is still "
+        f"running, that command causes two copies{data}",
+        (confirm,),
+    )
+
+
+def for_network_wait(wait: TaskWait) -> IssueAdvice:
+    """Explain a missing replica to a user who may not see the swarm's issue, which has the command for all nodes."""
+    return IssueAdvice(
+        f"task {wait.task_name} {wait.reason}",
+        f"have an admin check the network, and see `swarmpy alert issues`; otherwise it is replaced at "
+        f"{format_time(wait.ruling.until)}",
+    )
