@@ -74,6 +74,7 @@ from swarmpy.worker.session.endpoints import KernelEndpointState
 from swarmpy.worker.standalone.record import ContainerRecordStore
 from swarmpy.worker.task.draining import no_connections
 from swarmpy.worker.task.journal import FileJournal
+from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.oom_watcher import watch_oom_kills
 from swarmpy.worker.task.runner import TaskRunner
 from swarmpy.worker.taskhost.client import TaskExit, TaskHostClient
@@ -309,6 +310,7 @@ class TaskRuntime:
             is_kept=records.exists,  # even if containerd is temporarily unavailable
             keep_log=LogCatalog(self.logs, lambda: self.runner.service_tasks()).keep,  # noqa: PLW0108  # no runner yet
             starts=self._make_start_monitor(),
+            contact=ManagerContact(self._clock, self._node_env.state_dir / "run"),
         )
 
     def _make_start_monitor(self) -> StartMonitor | None:

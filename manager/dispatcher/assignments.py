@@ -22,6 +22,7 @@ from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
 from swarmpy.manager.policy.update_policy import progress_deadline_s
+from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
 from swarmpy.manager.volumes.groups import required_copies
@@ -32,6 +33,7 @@ from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import for_worker, is_image_volume
 from swarmpy.model.local_restart import local_restart_policy
 from swarmpy.model.network import to_network_row
+from swarmpy.model.run_once import may_run_once
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import Runtime, TaskState
@@ -268,6 +270,14 @@ class AssignmentTracker:
                 if size_bytes > self._message_bytes and len(found) > 1:
                     return None
         return found
+
+
+def tasks_with_new_restart_policy(view: StoreView, commit: Commit) -> Iterator[Task]:
+    """Yield the tasks whose policy a commit has changed. It applies at once, even to those of an earlier version."""
+    for change in commit.changes_to(SERVICES):
+        policies = {(row.spec.restart, may_run_once(row)) for row in (change.before, change.after) if row is not None}
+        if len(policies) > 1:
+            yield from (task for task in view.find(TASKS, "service_id", change.id) if task.is_wanted)
 
 
 def port_history(

@@ -13,7 +13,7 @@ import structlog
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed, precondition
-from swarmpy.manager.dispatcher.assignments import TaskTemplateCache
+from swarmpy.manager.dispatcher.assignments import TaskTemplateCache, tasks_with_new_restart_policy
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases, moved_nodes
@@ -370,7 +370,8 @@ class Dispatcher:
                     session.drop_version(version_change.id)
                 elif version_change.before is not None:
                     session.invalidate_version(version_change.id)
-        for task in (*tasks_to_resend(self.view, commit), *excused_tasks(self.view, commit)):
+        finders = (tasks_to_resend, excused_tasks, tasks_with_new_restart_policy)
+        for task in (task for find in finders for task in find(self.view, commit)):
             if task.node_id in self._sessions:
                 self._rate_limiter.mark_dirty(self._sessions[task.node_id], task.id, is_urgent=True)
         for network_change in commit.changes_to(NETWORKS):

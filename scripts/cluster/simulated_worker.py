@@ -59,6 +59,12 @@ class FakeExecutor:
         self._running.add(assignment.id)
         return StartedProcess(next(self._pids), 1)
 
+    async def find_shared_storage(self, assignment: Assignment) -> str:
+        return ""
+
+    async def reset(self, assignment: Assignment) -> None:
+        """Do nothing; a simulated process leaves nothing behind."""
+
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         return ()
 

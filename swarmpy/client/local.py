@@ -59,6 +59,7 @@ class LocalNode:
             error_reason=response.error_reason or legacy_messages.node_error_reason(response.error).value,
             unsupported_limits=tuple(response.unsupported_limits),
             apparmor_profile=response.apparmor_profile,
+            waiting_tasks=response.waiting_tasks,
         )
 
     async def init(

@@ -7,6 +7,7 @@ import socket
 
 from swarmpy.daemon import cgroups, payloads
 from swarmpy.daemon.child import STOP_GRACE_S
+from swarmpy.daemon.state import TASKS_STOPPED
 from swarmpy.linux import proc
 from swarmpy.linux.json_lines import Connection, decode, log_line
 from swarmpy.linux.json_request import RequestError
@@ -48,6 +49,7 @@ class TaskShutdown:
         self._path = state.run(TASKHOST_SOCKET)
         self._cgroups = state.run(cgroups.RECORD)
         self._payloads = os.path.join(state.path, payloads.DIRECTORY)
+        self._marker = state.run(TASKS_STOPPED)
         self._done = done
         self._deadline_s = loop.monotonic() + _TIMEOUT_S
         self._connection: Connection | None = None
@@ -57,6 +59,10 @@ class TaskShutdown:
 
     def start(self) -> None:
         """Start shutting down the task host and the containers."""
+        try:
+            os.close(os.open(self._marker, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+        except OSError as error:
+            log_line(f"swarmpyd: cannot write {self._marker}: {error}")
         self._containers.start()
         self._taskhost.ensure_running()
         self._poll()

@@ -49,6 +49,7 @@ TIMED: Final = frozenset(
         "test_user_port.py",
         # Heartbeats and lost nodes
         "test_image_backups.py",
+        "test_local_restarts.py",
         "test_lost_leader.py",
         "test_lost_node_connections.py",
         "test_node_ping.py",

@@ -33,6 +33,7 @@ class ScriptedExecutor:
         self.plan = TaskHealthChecks()
         self.probes: dict[str, ProbeResult | Exception] = {}
         self.listener: ExecutorListener | None = None
+        self.shared_storage = ""
         self.exits_on_signal = True
         self.is_gone = False
         self.unreported: set[str] = set()
@@ -42,9 +43,9 @@ class ScriptedExecutor:
         self.pulled = asyncio.Event()
         self.pulled.set()
 
-    def exit(self, task_id: str, code: int | None, **more: object) -> None:
+    def exit(self, task_id: str, code: int | None, at: float = 1.0, **more: object) -> None:
         assert self.listener is not None, "the runner is running"
-        self.listener.exited(task_id, TaskExitResult(code, 1.0, **more))  # type: ignore[arg-type]  # untyped keyword arguments
+        self.listener.exited(task_id, TaskExitResult(code, at, **more))  # type: ignore[arg-type]  # untyped keyword arguments
 
     def report_inventory(self, found: Mapping[str, ExistingTaskProcess]) -> None:
         assert self.listener is not None, "the runner is running"
@@ -74,6 +75,12 @@ class ScriptedExecutor:
     async def start(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> StartedProcess:
         self._record_call("start", assignment.id)
         return StartedProcess(42, 1)
+
+    async def find_shared_storage(self, assignment: Assignment) -> str:
+        return self.shared_storage
+
+    async def reset(self, assignment: Assignment) -> None:
+        self._record_call("reset", assignment.id)
 
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         self._record_call("name the volumes of", assignment.id)

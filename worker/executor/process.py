@@ -26,6 +26,7 @@ from swarmpy.worker.executor.log_source import log_source
 from swarmpy.worker.executor.plan import ProcessLaunchParams, has_own_network, plan_process, target_ports
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess, TaskExitResult, signal_number
+from swarmpy.worker.executor.shared_storage import find_shared_mount
 from swarmpy.worker.executor.task_host_connection import TaskHost, TaskHostConnection, to_exit
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks, build_health_plan
 from swarmpy.worker.health.probe import ProbeResult, timeout_result
@@ -149,6 +150,16 @@ class ProcessExecutor:
                 raise
             return await find_started_process(host, assignment.id)
         return StartedProcess(started.pid, started.start_time)
+
+    async def find_shared_storage(self, assignment: Assignment) -> str:
+        workdir = assignment.version.task.container.workdir  # a process has no mounts
+        return await find_shared_mount([workdir] if workdir else [])
+
+    async def reset(self, assignment: Assignment) -> None:
+        await self._kill_leftover(assignment.id)
+        await self._cgroups.remove(assignment.id)  # which kills escaped processes, and resets the count of OOM kills
+        self._cgroups.create(assignment.id, assignment.version.task.limits)
+        await self._connection.host.forget(assignment.id)
 
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         return ()

@@ -113,6 +113,12 @@ class Executor(Protocol):
     async def start(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> StartedProcess:
         """Start the process of a prepared task."""
 
+    async def find_shared_storage(self, assignment: Assignment) -> str:
+        """Return why a prepared task may write to storage that other nodes can use too; empty if it does not."""
+
+    async def reset(self, assignment: Assignment) -> None:
+        """Delete what is left of a task's exited process, so that `start` runs a new one. All else stays prepared."""
+
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         """Rename a started task's anonymous volumes to its image volumes. Return the paths that still need a name."""
 

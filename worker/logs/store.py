@@ -102,6 +102,9 @@ class TaskLog:
         self._ignores_backpressure = True
         self.resume()
 
+    def enable_backpressure(self) -> None:
+        self._ignores_backpressure = False
+
     def _must_wait(self) -> bool:
         is_full = any(tap.is_full for tap in self._taps) or (self._sender is not None and self._sender.is_full)
         return is_full and not self._ignores_backpressure
@@ -261,6 +264,16 @@ class LogStore:
         """Read the rest of an exited task's output, even if the buffers of attached clients are full."""
         if task_id in self._open:
             self._open[task_id].disable_backpressure()
+
+    @contextmanager
+    def without_backpressure(self, task_id: str) -> Iterator[None]:
+        """Turn off backpressure while the output of an exited task is flushed, before the task starts again."""
+        self.disable_backpressure(task_id)
+        try:
+            yield
+        finally:
+            if (log := self._open.get(task_id)) is not None:
+                log.enable_backpressure()
 
     async def wait_until_finished(self, task_id: str) -> None:
         """Wait, for `FINISH_TIMEOUT_S` at most, until the rest of an exited task's output is in its log.

@@ -82,6 +82,9 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
             response.state = "connected" if member.session.connected_to else "disconnected"
             if (problem := member.problem) is not None:
                 response.error, response.error_reason = problem.message, problem.reason.value
+        if waiting := member.runner.describe_waiting_tasks():
+            response.waiting_tasks = waiting
+            response.problems.append(waiting)
         hello = member.endpoints.hello
         if hello is not None and hello.dns_port:
             response.dns_addr = str(Address(hello.dns_address, hello.dns_port))

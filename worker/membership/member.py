@@ -223,6 +223,8 @@ class ClusterComponents:
                     group.create_task(self._role_watch.run())
                     if self._runtime.image_copies is not None:
                         group.create_task(self._runtime.image_copies.run())
+                else:
+                    self.runner.set_connected(is_connected=False)
                 group.create_task(self.describer.report_changes(self.session))
                 group.create_task(self.departure.run())
                 if self._runtime.api is not None:

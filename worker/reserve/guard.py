@@ -138,7 +138,7 @@ class ReserveGuard:
         return self._histories.get(key) or UsageHistory(is_new=True)
 
     def _running_tasks(self) -> dict[tuple[str, int], Assignment]:
-        return {(task.id, task.run): task for task in self._runner.started_tasks()}
+        return {(task.id, self._runner.run_number(task.id)): task for task in self._runner.started_tasks()}
 
     def _used_by(self, task_id: str) -> int:
         return self._meter.used_by(find_task_cgroup(self._meter.cgroup, task_id))

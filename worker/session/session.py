@@ -225,6 +225,7 @@ class Session:
             address = selector.next((*self.managers, *self._moved_to))
             started_s, before = self._clock.monotonic(), self.sessions
             self.last_error = await self._run_once(dialer, address)
+            self._runner.set_connected(is_connected=False)
             _log.info("session_ended", manager=address, error=self.last_error.message)
             now_s, was_open = self._clock.monotonic(), self.sessions > before
             if self.removal.record_end(self.last_error, now_s, was_open=was_open):
@@ -303,6 +304,7 @@ class Session:
                 self._relayed_leader = self._selector.unreachable_leader = leader if welcome.is_relayed else ""
                 self._backup.on_session_start(welcome.heartbeat_period_s, acks_heartbeats=welcome.acks_heartbeats)
                 self.sessions += 1
+                self._runner.set_connected(is_connected=True)
                 self._callbacks.opened()
                 _log.info("session_opened", manager=address, session=welcome.session_id, is_relayed=welcome.is_relayed)
                 return await self._serve(call, welcome, dialer)

@@ -42,6 +42,7 @@ from swarmpy.worker.standalone.view import (
     service_container_view,
 )
 from swarmpy.worker.standalone.volumes import VolumeSource, parse_volumes_from, with_volumes
+from swarmpy.worker.task.manager_contact import RECONNECT_ADVICE
 from swarmpy.worker.task.runner import TaskRunner
 
 _SIGKILL: Final = 9
@@ -85,7 +86,7 @@ class ContainerApi:
         service_containers = [
             self._service_view(task) async for task in tasks if self.runner.status(task.id) is not None
         ]
-        found += [candidate for candidate in service_containers if every or candidate.state.pid]
+        found += [candidate for candidate in service_containers if every or candidate.state.status in ACTIVE_STATUSES]
         return sorted(found, key=lambda candidate: (candidate.created_at, candidate.id), reverse=True)
 
     def find(self, ref: str) -> str:
@@ -131,10 +132,10 @@ class ContainerApi:
         record = self.manager.records.get(container_id)
         if record is None:
             service = self._service_tasks()[container_id].version.name
-            raise precondition(
-                f"cannot {what} {ref}: it is a task of the service {service};"
-                f" use `swarmpy service scale`, `update` or `rm` on {service}"
-            )
+            advice = f"use `swarmpy service scale`, `update` or `rm` on {service}"
+            if self.runner.contact.is_lost:
+                advice = self.runner.describe_waiting_tasks() or f"this node has no manager: {RECONNECT_ADVICE}"
+            raise precondition(f"cannot {what} {ref}: it is a task of the service {service}; {advice}")
         return record
 
     async def writable_layer_bytes(self, container_id: str) -> int:

@@ -121,12 +121,15 @@ def _task_attributes(task: Assignment) -> dict[str, str]:
 
 def _task_actions(before: TaskStatus, after: TaskStatus | None) -> Iterator[tuple[str, dict[str, str]]]:
     if after is None:
-        if before.pid:
+        if before.pid or before.local_restarts:
             yield "destroy", {}
         return
     if after.pid and not before.pid:
-        yield "create", {}
+        if after.local_restarts is None:
+            yield "create", {}
         yield "start", {}
+    if before.pid and not after.pid and (last := after.local_restarts) is not None:
+        yield "die", {"exitCode": str(EXIT_UNKNOWN if last.exit_code is None else last.exit_code)}
     if after.pid and after.state.is_stopped and not before.state.is_stopped:
         yield "die", {"exitCode": str(EXIT_UNKNOWN if after.exit_code is None else after.exit_code)}
 

@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import math
 import signal
+from collections.abc import Callable
 from contextlib import aclosing
+from typing import Final
 
 from swarmpy.event_bus import EventBus
 from swarmpy.model.container import Container
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.standalone.api import ContainerApi
+
+_POLL_INTERVAL_S: Final = 0.02
 
 
 async def wait_for_exit(events: EventBus, container: Container, *, removed: bool = False) -> int:
@@ -34,18 +38,18 @@ async def wait_for_exit(events: EventBus, container: Container, *, removed: bool
 
 
 async def stop_service_container(
-    api: ContainerApi, container: Container, number: int, grace_s: float = math.inf
+    api: ContainerApi, container: Container, number: int, grace_s: float = math.inf, *, restarts: bool = False
 ) -> None:
     """Send signal `number` to a service container, then SIGKILL after `grace_s`, and wait until it has exited.
 
-    Its service replaces it, as if it had exited on its own.
+    Its service replaces it, as if it had exited on its own. For `restarts`, see `TaskRunner.record_interruption`.
     """
 
     async def send(signum: int) -> None:
         api.manager.event_feed.publish_action(container, "kill", signal=str(signum))
         await api.containers.executor.signal(container.id, signum)
 
-    api.runner.record_interruption(container.id)
+    api.runner.record_interruption(container.id, restarts=restarts)
     ended = asyncio.ensure_future(wait_for_exit(api.manager.event_feed.events, container))
     grace_timer = asyncio.ensure_future(api.clock.sleep(grace_s))
     try:
@@ -58,6 +62,16 @@ async def stop_service_container(
     finally:
         ended.cancel()
         grace_timer.cancel()
+
+
+async def wait_until(api: ContainerApi, is_done: Callable[[], bool], timeout_s: float) -> bool:
+    """Poll a condition on the task runner's state. Return whether it became true in time."""
+    deadline_s = api.clock.monotonic() + timeout_s
+    while not is_done():
+        if api.clock.monotonic() >= deadline_s:
+            return False
+        await api.clock.sleep(_POLL_INTERVAL_S)
+    return True
 
 
 async def remove_service_container(api: ContainerApi, container: Container) -> None:

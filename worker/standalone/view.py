@@ -167,9 +167,8 @@ def container_health(
 
 def service_container_view(task: Assignment, status: TaskStatus, details: RuntimeDetails) -> Container:
     """Build the API view of a service task's container."""
-    ended = status.state.is_stopped and bool(status.pid)  # without a pid it was rejected or stopped before it ran
-    running = not status.state.is_stopped and bool(status.pid)
-    mode = ContainerStatus.RUNNING if running else ContainerStatus.EXITED if ended else ContainerStatus.CREATED
+    mode = _service_container_status(status)
+    running, ended = mode is ContainerStatus.RUNNING, mode is ContainerStatus.EXITED
     labels = {**task.version.task.container.labels, **swarm_labels(task)}
     container = msgspec.structs.replace(task.version.task.container, labels=labels)
     spec = msgspec.structs.replace(task.version.task, container=container)
@@ -202,6 +201,7 @@ def service_container_view(task: Assignment, status: TaskStatus, details: Runtim
         address=details.address if running else "",
         mounts=effective_mounts(task.id, spec.container.mounts, details.image),
         log_path=details.log_path,
+        restart_count=status.local_restarts.count if status.local_restarts else 0,
         service_id=task.service_id,
         service=task.version.name,
         image_id=details.image_id,
@@ -210,6 +210,14 @@ def service_container_view(task: Assignment, status: TaskStatus, details: Runtim
         gateway=details.gateway if running else "",
         hostname=details.hostname,
     )
+
+
+def _service_container_status(status: TaskStatus) -> ContainerStatus:
+    if not status.pid and status.local_restarts is None:  # it has not run, and may have been rejected
+        return ContainerStatus.CREATED
+    if status.state.is_stopped:
+        return ContainerStatus.EXITED
+    return ContainerStatus.RUNNING if status.pid and status.exit_code is None else ContainerStatus.RESTARTING
 
 
 def _published_ports(task: Assignment, status: TaskStatus) -> tuple[PortBinding, ...]:

@@ -17,20 +17,29 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.container import CheckResult
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.task import LocalRestarts, TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.transient_errors import read_record
+from swarmpy.worker.task.outcome import TaskOutcome
 
 _SUFFIX: Final = ".msgpack"
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _log = structlog.get_logger()
 
 
+class PendingRestart(Model, frozen=True):
+    """An exit after which the task is restarted in place at the Unix time `due_at`, or else ends with `outcome`."""
+
+    outcome: TaskOutcome
+    history: LocalRestarts
+    due_at: float
+
+
 class TaskRecord(Model, frozen=True):
     """The persisted state of one task.
 
     `boot_id` identifies the boot in which its process started, and `data_addr` is the address it was told to listen on.
-    `checks` and `failed_checks` hold the health log of a stopped task. For the last two fields, see `TrackedTask`.
+    `checks` and `failed_checks` hold the health log of a stopped task. For the later fields, see `TrackedTask`.
     """
 
     assignment: Assignment
@@ -43,6 +52,9 @@ class TaskRecord(Model, frozen=True):
     failed_checks: int = 0
     first_start_until: float = 0.0
     has_new_data: bool = False
+    is_interrupted: bool = False
+    is_restarting: bool = False
+    pending_restart: PendingRestart | None = None
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(TaskRecord)

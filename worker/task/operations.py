@@ -14,8 +14,10 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_supported
-from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.endpoints import HostPort, PortHistory, Transport
+from swarmpy.model.local_restart import plan_local_restart
 from swarmpy.model.smoke_test import SLOW_START_STATUSES
+from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
@@ -24,7 +26,7 @@ from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.executor.protocol import Executor, MissingImageVolumesError, TaskExitResult
 from swarmpy.worker.health.smoke_test import smoke_test_request, status_of
 from swarmpy.worker.task.error_boundary import error_boundary
-from swarmpy.worker.task.journal import Journal
+from swarmpy.worker.task.journal import Journal, PendingRestart
 from swarmpy.worker.task.named_resources import NamedResourceAllocator
 from swarmpy.worker.task.outcome import TaskOutcome, outcome_from_error, outcome_from_exit
 from swarmpy.worker.task.reports import TaskStatusOutbox
@@ -60,6 +62,7 @@ class TaskOperations:
         clock: Clock,
         on_local: Callable[[str, TaskStatus], None],
         on_service: ServiceListener,
+        restart_obstacle: Callable[[TrackedTask], str],
         keep_log: KeepLog | None = None,
         starts: StartMonitor | None = None,
     ) -> None:
@@ -67,7 +70,9 @@ class TaskOperations:
         Args:
             on_local: called with a local task's status whenever it changes.
             on_service: called with the previous and the new status of a service task.
+            restart_obstacle: returns why a task cannot be restarted in place, whatever its policy; usually empty.
         """
+        self._restart_obstacle = restart_obstacle
         self._executors = executors
         self._journal = journal
         self._reports = reports
@@ -84,6 +89,7 @@ class TaskOperations:
             TaskOperationKind.SIGNAL: self._signal,
             TaskOperationKind.KILL: self._kill,
             TaskOperationKind.FINISH: self._finish,
+            TaskOperationKind.RESTART: self._restart,
             TaskOperationKind.RELEASE: self._release,
             TaskOperationKind.REMOVE: self._remove,
         }
@@ -132,7 +138,7 @@ class TaskOperations:
 
     def _enter(self, tracked: TrackedTask, state: TaskState, message: str) -> None:
         """Report a transient state without saving it. On a retry, the message that explains the delay is kept."""
-        if tracked.status.state is not state:
+        if tracked.status.state < state:
             self.publish(tracked, save=False, state=state, message=message)
 
     def _notify(self, tracked: TrackedTask, before: TaskStatus) -> None:
@@ -170,6 +176,10 @@ class TaskOperations:
             self._report_delay(tracked, error.message, error.reason)
             if not self._should_give_up(operation, tracked):
                 return True
+        if operation is TaskOperationKind.START and tracked.is_restarting:  # like an exit, so that it is tried again
+            tracked.process, tracked.failing_since_s = Process.EXITED, None
+            tracked.ended = TaskExitResult(None, self._clock.now(), problem=error.message)
+            return False
         tracked.process = Process.ABSENT
         may_pass = error.retryable or error.reason is Reason.DATA_MISSING  # the task's successor waits for the data
         gave_up = is_nodes_fault or (may_pass and operation is TaskOperationKind.PREPARE)
@@ -287,11 +297,16 @@ class TaskOperations:
         self._enter(tracked, TaskState.STARTING, "starting")
         executor = self.executor(tracked)
         assert executor is not None, "a task without an executor is never prepared"
+        if tracked.needs_reset:
+            await executor.reset(tracked.assignment)
+            tracked.needs_reset, tracked.process, tracked.ended = False, Process.ABSENT, None
         if self._starts is not None and await self._starts.before_start(tracked):
             self.publish(tracked, half_initialized=tracked.half_initialized)
         started = await executor.start(tracked.assignment, tracked.status.host_ports)
         self.started += 1
         tracked.start_time = started.start_time
+        if tracked.is_restart_requested:  # while it was starting
+            tracked.is_restart_requested = tracked.is_interrupted = False
         if tracked.process is not Process.EXITED:
             tracked.process = Process.RUNNING
         plan = executor.health_plan(tracked.assignment, tracked.status.host_ports)
@@ -314,15 +329,16 @@ class TaskOperations:
     def publish_running(self, tracked: TrackedTask) -> None:
         """Report the task as RUNNING with its current readiness, if that has changed."""
         status = tracked.status
-        ready = tracked.ready and not (tracked.awaits_smoke_test or tracked.smoke_test_failure)
+        is_starting = tracked.is_restarting and not tracked.healthy  # its state is RUNNING since its first run
+        ready = tracked.ready and not (is_starting or tracked.awaits_smoke_test or tracked.smoke_test_failure)
         problem = "" if ready else tracked.not_ready_reason or "waiting for the first readiness check"
         message, reason = "running", Reason.NONE if ready else tracked.reason
-        fails_check = bool(tracked.unhealthy) or (tracked.has_checks and not ready)
+        fails_check = is_starting or bool(tracked.unhealthy) or (tracked.has_checks and not ready)
         closed_ports = () if fails_check else tracked.closed_ports  # they would keep the task discoverable
         if tracked.smoke_test_failure and not tracked.unhealthy:
             problem = tracked.smoke_test_failure
             reason = Reason.NONE if status.http_status in SLOW_START_STATUSES else Reason.SMOKE_TEST_FAILED
-        elif tracked.ready and not ready:
+        elif tracked.ready and not ready and not is_starting:
             problem = "waiting for the smoke test"
         elif closed_ports and tracked.other_listeners:
             message = tracked.other_listeners
@@ -338,6 +354,7 @@ class TaskOperations:
             reason,
         ):
             return
+        tracked.is_restarting &= not ready
         since = status.ready_since if status.ready else self._clock.now()
         tracked.was_discoverable = tracked.was_discoverable or ready or bool(closed_ports)
         self.publish(
@@ -387,6 +404,9 @@ class TaskOperations:
         return await self._send_signal(tracked, 0) and tracked.process is not Process.EXITED
 
     async def _finish(self, tracked: TrackedTask) -> None:
+        if tracked.pending_restart is not None:
+            self._set_final_state(tracked, tracked.pending_restart.outcome)
+            return
         if await self._has_unreported_process(tracked):
             tracked.process = Process.RUNNING  # stop it before its replacement is allowed to start
             return
@@ -405,7 +425,71 @@ class TaskOperations:
         if self._starts is not None:
             has_finished = outcome.state is TaskState.COMPLETE and not tracked.is_interrupted
             await self._starts.after_exit(tracked, has_finished=has_finished)
-        self._set_final_state(tracked, outcome)
+        if (pending := self._plan_restart(tracked, outcome)) is None:
+            self._set_final_state(tracked, outcome)
+        else:
+            self.await_restart(tracked, pending)
+
+    def _plan_restart(self, tracked: TrackedTask, outcome: TaskOutcome) -> PendingRestart | None:
+        """Return the restart in place that follows an exit unless the managers take over; None if there is none."""
+        policy, ended, status = tracked.assignment.restart, tracked.ended, tracked.status
+        if policy is None or ended is None or tracked.is_withdrawn or self._restart_obstacle(tracked):
+            return None
+        if ended.exit_code is None and status.pid:  # what else the node has lost of it is unknown
+            return None
+        if tracked.is_restart_requested:
+            policy = msgspec.structs.replace(policy, policy=RestartPolicy(delay_s=0.0))
+        elif tracked.is_interrupted:
+            return None
+        final = msgspec.structs.replace(
+            status,
+            state=outcome.state,
+            at=min(ended.at, self._clock.now()),
+            error=outcome.error,
+            exit_code=outcome.exit_code,
+            reason=outcome.reason.value,
+        )
+        restart = plan_local_restart(tracked.id, policy, final.in_short(), status.at if status.pid else final.at)
+        return restart and PendingRestart(outcome, restart.history, final.at + restart.delay_s)
+
+    def await_restart(self, tracked: TrackedTask, pending: PendingRestart) -> None:
+        """Report an exit without ending the task. The new message makes the leader write, which takes a quorum."""
+        now_s, backoff_s = self._clock.monotonic(), pending.due_at - pending.history.exited_at
+        tracked.pending_restart, tracked.exit_reported_s, tracked.acknowledged = pending, now_s, False
+        tracked.backoff_until_s = now_s + min(pending.due_at - self._clock.now(), backoff_s)  # a clock may be set back
+        self.publish(tracked, ready=False, message="exited", exit_code=pending.outcome.exit_code)
+        self._reports.put(tracked.id, tracked.status, desired=tracked.status.state)  # at once, even if unchanged
+
+    async def _restart(self, tracked: TrackedTask) -> None:
+        executor, pending = self.executor(tracked), tracked.pending_restart
+        assert executor is not None, "a task that has run has an executor"
+        assert pending is not None, "the state machine restarts only such tasks"
+        obstacle = self._restart_obstacle(tracked) or await executor.find_shared_storage(tracked.assignment)
+        if not tracked.awaits_restart:
+            return
+        if obstacle:
+            _log.warning("task_restart_refused", task=tracked.id, reason=obstacle)
+            message = f"not restarted without managers: {obstacle}"
+            self._set_final_state(tracked, dataclasses.replace(pending.outcome, message=message))
+            return
+        _log.info("task_restarted_in_place", task=tracked.id, count=pending.history.count, error=pending.outcome.error)
+        if tracked.status.ready_since and tracked.assignment.port_history is not None:
+            # It is its own predecessor, and has passed its probation and its smoke test.
+            ports = dict.fromkeys(port.target_port for port in tracked.status.host_ports)
+            served = tuple(port for port in ports if port not in tracked.closed_ports)
+            history = PortHistory(served, tracked.closed_ports)
+            tracked.assignment = msgspec.structs.replace(tracked.assignment, port_history=history)
+        tracked.begin_next_run()
+        self.publish(
+            tracked,
+            message="restarting",
+            pid=0,
+            exit_code=None,
+            ready_since=0.0,
+            closed_ports=(),
+            oom_kills=0,
+            local_restarts=pending.history,
+        )
 
     def _without_old_oom_kills(self, tracked: TrackedTask) -> TaskExitResult | None:
         """Return the task's exit, without OOM kills that it outlived. Otherwise a deploy would end it as failed."""
@@ -418,6 +502,7 @@ class TaskOperations:
 
     def _set_final_state(self, tracked: TrackedTask, outcome: TaskOutcome, *, gave_up: bool = False) -> None:
         self.ended[outcome.state] += 1
+        tracked.pending_restart = None
         self.publish(
             tracked,
             state=outcome.state,

@@ -29,6 +29,7 @@ from swarmpy.worker.task.draining import ConnectionDrainTracker, CountConnection
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.health_monitor import HealthMonitor
 from swarmpy.worker.task.journal import Journal
+from swarmpy.worker.task.manager_contact import WAITS_AFTER_REBOOT, ManagerContact, describe_ended_tasks
 from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, KeepLog, TaskOperations
 from swarmpy.worker.task.orphans import OrphanProcessReaper
 from swarmpy.worker.task.outcome import Eviction, no_record_error
@@ -78,6 +79,7 @@ class TaskRunner:
         is_kept: Callable[[str], bool] | None = None,
         keep_log: KeepLog | None = None,
         starts: StartMonitor | None = None,
+        contact: ManagerContact | None = None,
     ) -> None:
         """
         Args:
@@ -92,7 +94,9 @@ class TaskRunner:
             is_kept: returns whether an ID without a task record belongs to a standalone container, which is no orphan.
             keep_log: saves a service task's log before its files are deleted; None deletes the log too.
             starts: None on a node without containers.
+            contact: None knows nothing about earlier workers.
         """
+        self.contact = contact or ManagerContact(clock)
         self._executors = executors
         self._journal = journal
         self._timers = timers
@@ -109,7 +113,15 @@ class TaskRunner:
         self._local_listeners: list[LocalTaskListener] = []
         self.recovered = asyncio.Event()
         self._operations = TaskOperations(
-            executors, journal, self.reports, clock, self._notify_local, self._notify_service, keep_log, starts
+            executors,
+            journal,
+            self.reports,
+            clock,
+            self._notify_local,
+            self._notify_service,
+            self._restart_obstacle,
+            keep_log,
+            starts,
         )
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health)
 
@@ -140,6 +152,11 @@ class TaskRunner:
         """Return how many times a standalone container has been started (its run number), or 0 if it is unknown."""
         tracked = self._tasks.get(task_id)
         return tracked.assignment.run if tracked is not None and tracked.assignment.local else 0
+
+    def run_number(self, task_id: str) -> int:
+        """Return a number that grows whenever a known task or standalone container is started again."""
+        tracked = self._tasks[task_id]
+        return tracked.status.local_restarts.count if tracked.status.local_restarts else tracked.assignment.run
 
     def is_released(self, task_id: str) -> bool:
         """Return whether a stopped task is fully cleaned up, so that a local task can be started again."""
@@ -289,6 +306,8 @@ class TaskRunner:
                     self.reports.put(tracked.id, tracked.status)
             elif record.status.state >= TaskState.READY:
                 self._operations.adopt(tracked)
+                if tracked.pending_restart is not None:
+                    self._operations.await_restart(tracked, tracked.pending_restart)
 
     def inventory(self, executor: Executor, found: Mapping[str, ExistingTaskProcess]) -> None:
         """Reconcile tasks with an executor's full list of processes, and stop processes that belong to no task."""
@@ -327,7 +346,7 @@ class TaskRunner:
                     self._operations.publish(tracked, state=state, pid=found.started.pid)
                 self._watch(tracked)
                 self._adopt_image_volumes(tracked)  # the previous worker may not have finished that
-        elif tracked.process is Process.RUNNING or tracked.status.state == TaskState.RUNNING:
+        elif tracked.has_had_process:
             problem = "exit status lost: this node no longer has a record of its process"
             self._record_exit(tracked, TaskExitResult(None, self._clock.now(), problem=problem))
         elif tracked.process is Process.UNKNOWN:
@@ -335,14 +354,63 @@ class TaskRunner:
 
     def _watch(self, tracked: TrackedTask) -> None:
         self.health_monitor.watch(tracked)
+        if tracked.is_restarting and tracked.status.state is TaskState.RUNNING:
+            self._operations.publish_running(tracked)
         if self._starts is not None and self._group is not None and not tracked.is_observed:
             tracked.is_observed = True
             self._group.create_task(self._starts.watch(tracked, self._operations.publish))
 
-    def record_interruption(self, task_id: str) -> None:
-        """Record that a user is about to stop a service's container, so that its exit is not taken for a success."""
+    def record_interruption(self, task_id: str, *, restarts: bool = False) -> None:
+        """Record that a user is about to stop a service's container, so that its exit is not taken for a success.
+
+        Args:
+            restarts: it starts again in place and without a backoff, unless a manager replaces it. Otherwise it ends.
+        """
         if tracked := self._tasks.get(task_id):
-            tracked.is_interrupted = True
+            tracked.is_interrupted, tracked.is_restart_requested, tracked.backoff_until_s = True, restarts, 0.0
+            self._save_desired_state(tracked)
+            self._poke(tracked)
+
+    async def find_restart_obstacle(self, task_id: str) -> str:
+        """Return why a service task cannot be restarted in place, whatever its policy; empty if it can."""
+        tracked = self._tasks[task_id]
+        executor = self._operations.executor(tracked)
+        if executor is None or tracked.status.state.is_stopped or tracked.is_withdrawn:
+            return "its task has ended"
+        if tracked.status.state < TaskState.STARTING:
+            return "its task has not been started"
+        return self._restart_obstacle(tracked) or await executor.find_shared_storage(tracked.assignment)
+
+    def describe_waiting_tasks(self) -> str:
+        """Return which tasks stay down until this node reaches a manager, why, and what to do; usually empty."""
+        tasks = [tracked for tracked in self._tasks.values() if not tracked.assignment.local]
+        if not tasks or not self.contact.is_lost:
+            return ""
+        if self.contact.has_shut_down or all(tracked.boot_id != self._boot_id for tracked in tasks):
+            return WAITS_AFTER_REBOOT
+        ended = (tracked for tracked in tasks if tracked.status.state.is_stopped and not tracked.is_withdrawn)
+        return describe_ended_tasks(
+            {tracked.assignment.short_name: tracked.status for tracked in ended if tracked.assignment.restart}
+        )
+
+    def _restart_obstacle(self, tracked: TrackedTask) -> str:
+        if tracked.assignment.restart is None:
+            return "it belongs to a job, or its managers are of an earlier release"
+        if tracked.boot_id != self._boot_id or self.contact.has_shut_down:
+            return "the node has been shut down since it started"
+        if tracked.status.host_ports and tracked.data_addr not in ("", self._data_addr):
+            return "the node's address has changed"
+        return ""
+
+    def set_connected(self, *, is_connected: bool) -> None:
+        """Record that a session has opened, or that a session or an attempt to open one has ended."""
+        if is_connected:
+            self.contact.record_session()
+        else:
+            self.contact.record_loss()
+        for tracked in list(self._tasks.values()):
+            if tracked.pending_restart is not None:
+                self._poke(tracked)
 
     def exited(self, task_id: str, ended: TaskExitResult) -> None:
         """Handle the exit of a task's process."""
@@ -406,7 +474,7 @@ class TaskRunner:
         tracked = self._tasks.get(task_id)
         if tracked is not None:
             tracked.acknowledged = True
-            if tracked.removed:
+            if tracked.removed or tracked.pending_restart is not None:
                 self._poke(tracked)
 
     def _notify_local(self, task_id: str, status: TaskStatus) -> None:
@@ -438,9 +506,12 @@ class TaskRunner:
         if tracked.timer is not None:
             tracked.timer.cancel()
             tracked.timer = None
-        upcoming = next_step(
-            tracked.step_inputs(settled=self._draining.settled, busy=self._draining.busy), self._clock.monotonic()
-        )
+        restart_at_s = None
+        if tracked.awaits_restart:
+            restart_at_s = max(tracked.backoff_until_s, self.contact.deadline_s(tracked.exit_reported_s))
+        settled, busy = self._draining.settled, self._draining.busy
+        inputs = tracked.step_inputs(settled=settled, busy=busy, restart_at_s=restart_at_s)
+        upcoming = next_step(inputs, self._clock.monotonic())
         if upcoming.operation is TaskOperationKind.START and self._must_wait_for_predecessor(tracked):
             upcoming = TaskStep(TaskOperationKind.WAIT, self._clock.monotonic() + PREDECESSOR_POLL_S)
         if upcoming.operation is TaskOperationKind.WAIT and upcoming.until_s < NEVER:

@@ -94,11 +94,11 @@ class StartMonitor:
         task, interval_s = tracked.assignment, FIRST_INTERVAL_S
         if task.local or task.version.task.runtime is not Runtime.CONTAINER:
             return
-        is_first = bool(tracked.first_start_until)
+        is_first, pid = bool(tracked.first_start_until), tracked.status.pid
         # A service with ports is known to be a server.
         while is_first or not (task.version.ports or tracked.status.has_listened):
             await self._clock.sleep(interval_s)
-            if tracked.process is not Process.RUNNING:
+            if tracked.process is not Process.RUNNING or tracked.status.pid != pid:  # a restart has its own monitor
                 return
             with _logging_errors(tracked):
                 status = tracked.status

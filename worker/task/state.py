@@ -45,6 +45,7 @@ class TaskStage(enum.IntEnum):
     PROVEN = enum.auto()  # running and healthy, but not yet reported as RUNNING
     RUNNING = enum.auto()
     EXITED = enum.auto()
+    RESTARTABLE = enum.auto()  # exited, and to be restarted in place unless a manager acknowledges that first
     ENDED = enum.auto()  # in a final state, but still holding files and ports
     RELEASED = enum.auto()
 
@@ -61,6 +62,7 @@ class TaskOperationKind(enum.IntEnum):
     SIGNAL = enum.auto()
     KILL = enum.auto()
     FINISH = enum.auto()
+    RESTART = enum.auto()  # once `restart_at_s` has come
     RELEASE = enum.auto()
     REMOVE = enum.auto()
 
@@ -71,7 +73,8 @@ class TaskStepInputs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     `healthy` is true once the health check has passed, or if there is none. `drained` means that no connection can
     reach the task any more, and `drain_until_s` is the deadline for draining. `signalled_s` and `killed_s` are None
     until the signal is sent. `retry_at_s` delays the next operation after a temporary error. `briefly_paused` means
-    that a backup or a commit has frozen the process, which therefore cannot shut down.
+    that a backup or a commit has frozen the process, which therefore cannot shut down. `restart_at_s` is None unless
+    the process has exited and awaits a restart in place.
     """
 
     state: TaskState
@@ -89,6 +92,7 @@ class TaskStepInputs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     grace_s: float = 0.0
     retry_at_s: float = 0.0
     briefly_paused: bool = False
+    restart_at_s: float | None = None
 
 
 class TaskStep(msgspec.Struct, frozen=True, gc=False):
@@ -122,6 +126,8 @@ TRANSITIONS: Final[Mapping[tuple[TaskStage, TaskGoal], TaskOperationKind]] = Map
             for goal in _STOP_OR_FAIL
         },
         **{(TaskStage.EXITED, goal): TaskOperationKind.FINISH for goal in TaskGoal},
+        **{(TaskStage.RESTARTABLE, goal): TaskOperationKind.RESTART for goal in (*_RUN_OR_HOLD, TaskGoal.FAIL)},
+        (TaskStage.RESTARTABLE, TaskGoal.STOP): TaskOperationKind.FINISH,
         **{(TaskStage.ENDED, goal): TaskOperationKind.RELEASE for goal in TaskGoal},
         **{(TaskStage.RELEASED, goal): TaskOperationKind.WAIT for goal in TaskGoal},
     }
@@ -135,6 +141,8 @@ def next_step(inputs: TaskStepInputs, now_s: float) -> TaskStep:
     operation = TRANSITIONS[stage, task_goal(inputs)]
     if operation is TaskOperationKind.STOP:
         chosen = stop_step(inputs, now_s)
+    elif operation is TaskOperationKind.RESTART and inputs.restart_at_s is not None and now_s < inputs.restart_at_s:
+        chosen = TaskStep(TaskOperationKind.WAIT, inputs.restart_at_s)
     elif stage is TaskStage.RELEASED and inputs.removed and inputs.acknowledged:
         chosen = TaskStep(TaskOperationKind.REMOVE)
     else:
@@ -160,7 +168,7 @@ def task_stage(inputs: TaskStepInputs) -> TaskStage:
     if inputs.process is Process.UNKNOWN:
         return TaskStage.UNKNOWN
     if inputs.process is Process.EXITED:
-        return TaskStage.EXITED
+        return TaskStage.EXITED if inputs.restart_at_s is None else TaskStage.RESTARTABLE
     if inputs.process is Process.RUNNING:
         if inputs.state == TaskState.RUNNING:
             return TaskStage.RUNNING

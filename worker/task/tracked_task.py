@@ -19,7 +19,7 @@ from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
 from swarmpy.worker.health.checks import HealthCheckConfig
-from swarmpy.worker.task.journal import TaskRecord
+from swarmpy.worker.task.journal import PendingRestart, TaskRecord
 from swarmpy.worker.task.outcome import Eviction
 from swarmpy.worker.task.state import Process, TaskStepInputs
 
@@ -83,6 +83,13 @@ class TrackedTask:
     is_observed: bool = False  # by the start monitor
     is_interrupted: bool = False  # a user has told its container to stop
 
+    pending_restart: PendingRestart | None = None
+    exit_reported_s: float = 0.0  # when the managers were told about that exit
+    backoff_until_s: float = 0.0
+    is_restart_requested: bool = False  # by a user, whatever the restart policy says
+    is_restarting: bool = False  # it was restarted in place, and has not been ready since
+    needs_reset: bool = False  # its executor still has the previous process
+
     withdrawn_s: float | None = None
     quiet: bool = False  # its node sees no more direct connections to it
     signalled_s: float | None = None
@@ -108,10 +115,32 @@ class TrackedTask:
         """Whether the task was removed or its desired state requires it to stop."""
         return self.removed or self.assignment.must_stop
 
+    @property
+    def has_had_process(self) -> bool:
+        """Whether its executor must know of a process, running or not. During a restart in place there is none."""
+        is_running = self.status.state == TaskState.RUNNING and bool(self.status.pid or not self.is_restarting)
+        return is_running or self.process is Process.RUNNING or self.pending_restart is not None
+
+    @property
+    def awaits_restart(self) -> bool:
+        """Whether the task has exited, and neither the managers nor a user have ruled out its restart in place."""
+        is_stopped_by_user = self.is_interrupted and not self.is_restart_requested
+        return self.pending_restart is not None and not (self.acknowledged or self.is_withdrawn or is_stopped_by_user)
+
     def is_in_first_start(self, now: float) -> bool:
         """Return whether a failed health check must not count, because a kill would leave new data half initialized."""
         is_unfinished = not self.healthy or self.status.is_initializing
         return self.has_new_data and is_unfinished and now < self.first_start_until
+
+    def begin_next_run(self) -> None:
+        """Forget what was known about the exited process, so that the state machine starts another."""
+        self.process, self.start_time = Process.ABSENT, 0
+        self.ended = self.eviction = self.oom_seen_s = self.signalled_s = self.killed_s = self.pending_restart = None
+        self.healthy = self.ready = self.is_observed = self.is_interrupted = self.is_restart_requested = False
+        self.unhealthy = self.not_ready_reason = self.other_listeners = self.smoke_test_failure = ""
+        self.reason, self.closed_ports, self.health_log = Reason.NONE, (), HealthLog()
+        self.unused_volumes = frozenset()
+        self.is_restarting = self.needs_reset = True
 
     def interrupt(self) -> None:
         """Cancel the running preparation, such as an image pull, if there is one."""
@@ -133,14 +162,18 @@ class TrackedTask:
             failed_checks=self.health_log.failures if has_ended else 0,
             first_start_until=self.first_start_until,
             has_new_data=self.has_new_data,
+            is_interrupted=self.is_interrupted and not self.is_restart_requested,
+            is_restarting=self.is_restarting,
+            pending_restart=self.pending_restart,
         )
 
-    def step_inputs(self, *, settled: int, busy: frozenset[str]) -> TaskStepInputs:
+    def step_inputs(self, *, settled: int, busy: frozenset[str], restart_at_s: float | None = None) -> TaskStepInputs:
         """Return the state machine's inputs for this task.
 
         Args:
             settled: the endpoints revision that every data plane has applied.
             busy: withdrawn tasks that still have connections on some node.
+            restart_at_s: when its pending restart is due.
         """
         container = self.assignment.version.task.container
         withdrawn_s = self.withdrawn_s if self.withdrawn_s is not None else 0.0
@@ -161,6 +194,7 @@ class TrackedTask:
             grace_s=container.stop_grace_period_s,
             retry_at_s=self.retry_at_s,
             briefly_paused=self.is_briefly_paused,
+            restart_at_s=restart_at_s,
         )
 
     @property
@@ -231,7 +265,8 @@ def recover_task(
     tracked.acknowledged = record.assignment.local
     tracked.ready, tracked.closed_ports = record.status.ready, record.status.closed_ports
     tracked.was_discoverable = tracked.ready or bool(tracked.closed_ports)
-    tracked.healthy = record.status.state == TaskState.RUNNING
+    tracked.is_interrupted, tracked.is_restarting = record.is_interrupted, record.is_restarting
+    tracked.healthy = record.status.state == TaskState.RUNNING and not record.is_restarting
     if tracked.healthy:  # before RUNNING, the field describes a start delay
         tracked.not_ready_reason, tracked.reason = status.not_ready_reason, Reason.parse(status.reason)
     if tracked.is_withdrawn:
@@ -247,7 +282,7 @@ def recover_task(
         problem = f"exit status lost: this node no longer runs {enum_name(runtime)} tasks"
         tracked.ended = TaskExitResult(None, record.status.at, problem=problem)
     else:
-        tracked.process = Process.UNKNOWN
+        tracked.process, tracked.pending_restart = Process.UNKNOWN, record.pending_restart
         moved = record.data_addr not in ("", data_addr) and not record.assignment.local
         if record.status.host_ports and moved:
             tracked.unhealthy = f"it listens on {record.data_addr}, but the node's address is now {data_addr}"

@@ -14,7 +14,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.mounts import NETWORK_FILE_SYSTEMS, is_local_device
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
-from swarmpy.worker.volume.mount_syscalls import mount_points
+from swarmpy.worker.volume.mount_syscalls import mount_points, mount_types
 from swarmpy.worker.volume.store import Volume, VolumeStore
 
 RETRY_DELAY_S: Final = 1.0
@@ -81,9 +81,7 @@ def local_names(volumes: VolumeStore, candidates: Iterable[Volume], mountinfo: s
 
     Accesses no paths, so an unreachable file server cannot block it.
     """
-    lines = reversed(mountinfo.splitlines())
-    types = (line.partition(" - ")[2].partition(" ")[0].removeprefix("fuse.") for line in lines)
-    mounts = [(f"{point.rstrip('/')}/", kind) for point, kind in zip(mount_points(mountinfo), types, strict=True)]
+    mounts = [(f"{point.rstrip('/')}/", kind.removeprefix("fuse.")) for point, kind in mount_types(mountinfo)]
 
     def is_local(volume: Volume) -> bool:
         path = volume.options.get("device", "") if volume.options else str(volumes.data_dir(volume.name))

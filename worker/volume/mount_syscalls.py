@@ -83,6 +83,12 @@ def mount_points(mountinfo: str) -> list[str]:
     return [_parse_mount_point(line) for line in reversed(mountinfo.splitlines())]
 
 
+def mount_types(mountinfo: str) -> list[tuple[str, str]]:
+    """Return all mount points with the types of their file systems, topmost first."""
+    lines = reversed(mountinfo.splitlines())
+    return [(_parse_mount_point(line), line.partition(" - ")[2].partition(" ")[0]) for line in lines]
+
+
 def _parse_mount_point(line: str) -> str:
     """Return the mount point in a mountinfo line.
 

@@ -113,6 +113,7 @@ class InfoResponse(_message.Message):
     ERROR_REASON_FIELD_NUMBER: _builtins.int
     UNSUPPORTED_LIMITS_FIELD_NUMBER: _builtins.int
     APPARMOR_PROFILE_FIELD_NUMBER: _builtins.int
+    WAITING_TASKS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     """empty: not in a cluster"""
@@ -129,6 +130,8 @@ class InfoResponse(_message.Message):
     """a value of swarmpy.reasons.Reason"""
     apparmor_profile: _builtins.str
     """the default for containers; empty: none"""
+    waiting_tasks: _builtins.str
+    """which tasks stay down until the node reaches a manager; also a problem"""
     @_builtins.property
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -164,10 +167,11 @@ class InfoResponse(_message.Message):
         error_reason: _builtins.str = ...,
         unsupported_limits: _abc.Iterable[_builtins.str] | None = ...,
         apparmor_profile: _builtins.str = ...,
+        waiting_tasks: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "apparmor_profile", b"apparmor_profile", "cluster_id", b"cluster_id", "data_addr", b"data_addr", "description", b"description", "dns_addr", b"dns_addr", "error", b"error", "error_reason", b"error_reason", "managers", b"managers", "metrics_addr", b"metrics_addr", "missing", b"missing", "node_id", b"node_id", "problems", b"problems", "role", b"role", "state", b"state", "unsupported_limits", b"unsupported_limits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "apparmor_profile", b"apparmor_profile", "cluster_id", b"cluster_id", "data_addr", b"data_addr", "description", b"description", "dns_addr", b"dns_addr", "error", b"error", "error_reason", b"error_reason", "managers", b"managers", "metrics_addr", b"metrics_addr", "missing", b"missing", "node_id", b"node_id", "problems", b"problems", "role", b"role", "state", b"state", "unsupported_limits", b"unsupported_limits", "waiting_tasks", b"waiting_tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

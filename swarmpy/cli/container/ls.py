@@ -10,7 +10,7 @@ import click
 from swarmpy import units
 from swarmpy.cli.flags.node import node_option, on_node
 from swarmpy.cli.output.filters import filter_option, parse_filters
-from swarmpy.cli.output.formats import list_options, show_list
+from swarmpy.cli.output.formats import is_default_table, list_options, show_list
 from swarmpy.cli.output.table import shorten
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.container_network import format_ports, network_names
@@ -79,6 +79,9 @@ def ls(
     async def work(client: Client) -> tuple[list[Container], dict[str, float]]:
         found = await on_node(client, node).containers.list(every=include_stopped, sizes=sizes or ".Size" in format_)
         refs = (*wanted["before"], *wanted["since"])
+        is_for_a_person = is_default_table(format_) and not quiet and node is None
+        if is_for_a_person and (waiting := (await client.node.info()).waiting_tasks):
+            session.warn(waiting)
         return found, {ref: (await on_node(client, node).containers.get(ref)).created_at for ref in refs}
 
     found, times = session.run(work)

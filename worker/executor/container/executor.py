@@ -281,6 +281,16 @@ class ContainerExecutor:
                 return SwarmError(fault.code, fault.message, retryable=error.retryable, reason=fault.reason)
         return await self._aborted_starts.translate_error(assignment.id, error)
 
+    async def find_shared_storage(self, assignment: Assignment) -> str:
+        if (spec := self._files(assignment.id).spec()) is None:
+            return "its mounts are unknown"
+        return await self._preparer.mounts.find_shared_storage(assignment, spec.get("mounts", ()))
+
+    async def reset(self, assignment: Assignment) -> None:
+        await self._teardown.reset(assignment.id)
+        self._signalled.discard(assignment.id)
+        self._exit_watcher.erase(assignment.id)
+
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         async with self._teardown.task_lock(assignment.id):
             # The names come first, since a successor would create empty volumes under them.

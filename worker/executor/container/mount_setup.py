@@ -4,23 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
 from swarmpy.ids import new_id
 from swarmpy.model.hook import owner_name
+from swarmpy.model.mounts import normalize_path, writable_mounts
 from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.states import MountType
 from swarmpy.model.volume_claim import slot_key
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.mounts import VolumeMount, bind_and_tmpfs_mounts, volume_mounts, with_host_flags
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.volume_populator import VolumePopulator
+from swarmpy.worker.executor.shared_storage import find_shared_mount
 from swarmpy.worker.image.types import Image
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
@@ -70,6 +73,18 @@ class ContainerMountPreparer:
         if written := written_volumes(assignment, self._node()):
             await asyncio.to_thread(self._record_uses, assignment, written)
         return mounts
+
+    async def find_shared_storage(self, assignment: Assignment, mounted: Iterable[Mapping[str, Any]]) -> str:
+        """Return why a container may write to shared storage; empty if it does not. `mounted` is from its OCI spec."""
+        expand_source = self._expander(assignment)
+        writable = writable_mounts(assignment.version.task)
+        names = {expand_source(mount.source) for mount in writable if mount.type is MountType.VOLUME}
+        for use in self._mounts.plugin_mounts.uses(assignment.id):
+            if use is None or use.volume in names:
+                return "it writes to a plugin's volume, which other nodes may share"
+        targets = {normalize_path(expand_source(mount.target)) for mount in writable}
+        sources = [mount["source"] for mount in mounted if normalize_path(mount["destination"]) in targets]
+        return await find_shared_mount(sources) if len(sources) >= len(targets) else "its mounts are unknown"
 
     def _record_uses(self, assignment: Assignment, names: set[str]) -> None:
         replica = slot_key(owner_name(assignment.version.name).casefold(), assignment.slot)

@@ -78,6 +78,17 @@ class ContainerTeardown:
         await self._files.delete_unpacked(task_id)
         self._files.release(task_id)
 
+    async def reset(self, task_id: str) -> None:
+        """Delete a stopped container's processes and cgroups. It keeps its network, mounts, files and log.
+
+        Raises:
+            SwarmError: UNAVAILABLE if a resource is busy or containerd is down; retry later.
+        """
+        async with self._semaphore.acquire():
+            with self._logs.without_backpressure(task_id):
+                await self._delete_task(task_id)
+            await self._cgroups.remove(task_id)
+
     async def remove(self, task_id: str) -> None:
         """Release a container and delete its record, snapshot, anonymous volumes and directory.
 

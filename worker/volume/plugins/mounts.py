@@ -61,6 +61,10 @@ class PluginMounts:
         _write(marker, use)
         return await run_to_completion(_mount(plugin, use, task_id, marker))
 
+    def uses(self, task_id: str) -> list[PluginVolumeUse | None]:
+        """Return the plugin volumes that are mounted for a task, with None for a record that cannot be read."""
+        return [_read(marker) for marker in _list_markers(self._root / task_id)]
+
     async def release(self, task_id: str) -> None:
         """Unmount a task's plugin volumes. If a driver does not respond, a later sweep retries."""
         for marker in _list_markers(self._root / task_id):

@@ -68,6 +68,9 @@ class FakeNode:
     def started_tasks(self):
         return list(self.tasks.values())
 
+    def run_number(self, task_id):
+        return self.tasks[task_id].run
+
     def record_eviction(self, task_id, eviction):
         self.evictions[task_id] = eviction.error
 

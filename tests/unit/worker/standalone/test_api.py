@@ -15,7 +15,8 @@ from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import ContainerStatus, HealthState, RestartKind, RestartRule
-from swarmpy.model.spec import Mount
+from swarmpy.model.local_restart import LocalRestartPolicy
+from swarmpy.model.spec import Mount, RestartPolicy
 from swarmpy.model.states import MountType, Runtime
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.health.checks import TaskHealthChecks
@@ -23,6 +24,7 @@ from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.standalone import operations
 from swarmpy.worker.standalone.service_containers import remove_service_container
 from swarmpy.worker.standalone.servicer import ContainersServicer
+from swarmpy.worker.task.manager_contact import FIRST_SESSION_WAIT_S
 from tests.support.clock import settle
 from tests.support.container_api import ContainerApiHarness, container_api
 from tests.support.task_executor import ScriptedExecutor
@@ -99,10 +101,66 @@ async def test_service_container_receives_signals(tmp_path: Path) -> None:
 async def test_service_container_is_stopped_for_replacement(tmp_path: Path, act: Any) -> None:
     """As programs do that restart what is not healthy, or stop what they are about to back up."""
     async with service_api(tmp_path) as node:
+        reports = node.api.runner.reports
+        reports.acknowledge_all()
+        reports.set_sender(reports.acknowledge_all)  # as a manager would
         assert (await act(node.api, "t1")).state.status is ContainerStatus.EXITED
         assert signals(node) == ["signal-15 t1"]
         await act(node.api, "t1")  # done already
         assert len(signals(node)) == 1
+
+
+@asynccontextmanager
+async def api_without_managers(directory: Path, policy: RestartPolicy) -> AsyncIterator[ContainerApiHarness]:
+    async with container_api(directory) as node:
+        task = msgspec.structs.replace(assignment("t1", runtime=Runtime.CONTAINER), restart=LocalRestartPolicy(policy))
+        node.api.runner.apply(AssignmentChanges(put=(task,)))
+        node.api.runner.set_connected(is_connected=False)
+        await node.clock.advance(FIRST_SESSION_WAIT_S)
+        yield node
+
+
+@pytest.mark.parametrize("in_backoff", [False, True])
+@pytest.mark.parametrize(
+    ("act", "status"), [(operations.restart, ContainerStatus.RUNNING), (operations.stop, ContainerStatus.EXITED)]
+)
+async def test_service_container_without_managers(
+    tmp_path: Path, act: Any, status: ContainerStatus, in_backoff: bool
+) -> None:
+    async with api_without_managers(tmp_path, RestartPolicy(delay_s=30.0)) as node:
+        if in_backoff:
+            node.executor.exit("t1", 1, node.clock.now())
+            await settle()
+            assert [container.state.status for container in await node.api.list()] == [ContainerStatus.RESTARTING]
+        acting = asyncio.ensure_future(act(node.api, "t1"))
+        await node.clock.advance(1.0)
+        assert acting.result().state.status is status
+        await node.clock.advance(60.0)
+        assert node.api.get("t1").state.status is status
+
+
+async def test_restart_that_needs_a_manager_is_refused_before_the_stop(tmp_path: Path) -> None:
+    async with api_without_managers(tmp_path, RestartPolicy()) as node:
+        node.executor.shared_storage = "it writes to NFS"
+        with pytest.raises(SwarmError, match="without a manager: it writes to NFS"):
+            await operations.restart(node.api, "t1")
+        assert signals(node) == []
+
+
+async def test_restart_fails_if_no_manager_acknowledges_the_stop(tmp_path: Path) -> None:
+    async with service_api(tmp_path) as node:
+        restarting = asyncio.ensure_future(operations.restart(node.api, "t1"))
+        await node.clock.advance(15.0)
+        with pytest.raises(SwarmError, match="stays down until a manager replaces it"):
+            restarting.result()
+
+
+async def test_start_of_an_ended_task_names_no_command_that_needs_a_manager(tmp_path: Path) -> None:
+    async with api_without_managers(tmp_path, RestartPolicy()) as node:
+        await operations.stop(node.api, "t1")
+        with pytest.raises(SwarmError, match="only a manager can replace") as raised:
+            await node.api.start("t1")
+        assert "swarmpy service" not in raised.value.message
 
 
 async def test_service_container_is_killed_after_the_stop_timeout(tmp_path: Path) -> None:

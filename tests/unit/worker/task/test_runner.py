@@ -7,6 +7,7 @@ import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -24,6 +25,7 @@ from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.task.journal import TaskRecord
+from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.oom_watcher import INTERVAL_S, watch_oom_kills
 from swarmpy.worker.task.operations import OOM_BLAME_S
 from swarmpy.worker.task.runner import TaskEvents, TaskRunner
@@ -72,6 +74,7 @@ async def runner_harness(
     journal: MemoryJournal | None = None,
     events: TaskEvents | None = None,
     is_kept: Callable[[str], bool] | None = None,
+    run_dir: Path | None = None,
     **found: ExistingTaskProcess,
 ) -> AsyncIterator[RunnerHarness]:
     clock, executor = FakeClock(), ScriptedExecutor()
@@ -90,6 +93,7 @@ async def runner_harness(
         data_addr=HERE,
         events=events,
         is_kept=is_kept,
+        contact=ManagerContact(clock, run_dir),
     )
     async with asyncio.TaskGroup() as group:
         running = [group.create_task(timers.run()), group.create_task(runner.run())]

@@ -1,0 +1,89 @@
+"""A node's contact with its managers: how long an exit waits for them, and what users are told without them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.daemon.state import TASKS_STOPPED
+from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S
+from swarmpy.model.task import TaskStatus
+from swarmpy.worker.task.state import NEVER
+
+FIRST_SESSION_WAIT_S: Final = 10.0
+"""How long a new worker waits for its first session if its predecessor had one. Its manager may be starting too."""
+
+RECONNECT_ADVICE: Final = "start or unlock the managers, or repair this node's connection to them"
+WAITS_AFTER_REBOOT: Final = (
+    "this node has rebooted or was shut down, and starts no task until it reaches a manager, because their data may "
+    f"have been restored elsewhere: {RECONNECT_ADVICE}"
+)
+
+_MAX_TASKS_SHOWN: Final = 5
+_WITHOUT_MANAGERS: Final = "without-managers"
+_log = structlog.get_logger()
+
+
+def describe_ended_tasks(statuses: Mapping[str, TaskStatus]) -> str:
+    """Return a message about the tasks, by name, that a node without managers has not restarted; empty if none."""
+    causes = [
+        f"{name} ({'; '.join(filter(None, (status.message, status.error)))})"
+        for name, status in sorted(statuses.items())
+    ]
+    shown = ", ".join(causes[:_MAX_TASKS_SHOWN])
+    more = f" and {len(causes) - _MAX_TASKS_SHOWN} more" if len(causes) > _MAX_TASKS_SHOWN else ""
+    return shown and f"only a manager can replace these tasks, which have ended: {shown}{more}; {RECONNECT_ADVICE}"
+
+
+class ManagerContact:
+    """Follows the worker's sessions. Markers in `run_dir` tell the next worker; without a directory there are none."""
+
+    def __init__(self, clock: Clock, run_dir: Path | None = None) -> None:
+        self._clock, self._run_dir = clock, run_dir
+        self.has_session = False
+        self.has_shut_down = self._has_marker(TASKS_STOPPED)
+        """Whether swarmpyd has stopped all tasks since the last session. They then wait, as after a reboot."""
+        self._lost_s = -NEVER if self._has_marker(_WITHOUT_MANAGERS) else NEVER
+        self._earliest_s = -NEVER if self.is_lost else clock.monotonic() + FIRST_SESSION_WAIT_S
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the last session, or the last attempt to open one, has failed."""
+        return self._lost_s < NEVER
+
+    def record_session(self) -> None:
+        self.has_session, self.has_shut_down, self._lost_s = True, False, NEVER
+        self._earliest_s = min(self._earliest_s, self._clock.monotonic() + ACKNOWLEDGEMENT_WAIT_S)
+        self._set_marker(_WITHOUT_MANAGERS, exists=False)
+        self._set_marker(TASKS_STOPPED, exists=False)
+
+    def record_loss(self) -> None:
+        self.has_session = False
+        if not self.is_lost:
+            self._lost_s = self._clock.monotonic()
+            self._set_marker(_WITHOUT_MANAGERS, exists=True)
+
+    def deadline_s(self, reported_s: float) -> float:
+        """Return the monotonic time until which a report waits for its acknowledgement.
+
+        An open session proves nothing: a dead host is noticed only after seconds, and a leader may lack its quorum.
+        """
+        return max(min(reported_s, self._lost_s) + ACKNOWLEDGEMENT_WAIT_S, self._earliest_s)
+
+    def _has_marker(self, name: str) -> bool:
+        return self._run_dir is not None and (self._run_dir / name).exists()
+
+    def _set_marker(self, name: str, *, exists: bool) -> None:
+        if self._run_dir is None:
+            return
+        try:
+            if exists:
+                (self._run_dir / name).touch()
+            else:
+                (self._run_dir / name).unlink(missing_ok=True)
+        except OSError as error:
+            _log.warning("marker_write_failed", path=str(self._run_dir / name), error=str(error))
