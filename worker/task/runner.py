@@ -112,17 +112,8 @@ class TaskRunner:
         self._events, self._is_kept, self._starts = events, is_kept, starts
         self._local_listeners: list[LocalTaskListener] = []
         self.recovered = asyncio.Event()
-        self._operations = TaskOperations(
-            executors,
-            journal,
-            self.reports,
-            clock,
-            self._notify_local,
-            self._notify_service,
-            self._restart_obstacle,
-            keep_log,
-            starts,
-        )
+        callbacks = self._notify_local, self._notify_service, self._restart_obstacle
+        self._operations = TaskOperations(executors, journal, self.reports, clock, *callbacks, keep_log, starts)
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health)
 
     def subscribe(self, listener: LocalTaskListener) -> None:

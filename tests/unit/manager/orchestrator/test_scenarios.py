@@ -18,6 +18,7 @@ does PLACE.VERSION WHAT               script: serve fail complete reject never-r
                                       (`*` is any); or @NODE
 end PLACE[.VERSION] STATE             the running task of a slot, or of a node, ends by itself
 report NODE STATE                     the running task on a node has ended by itself, even if it was asked to stop since
+restarted SLOT VERSION TIMES          its node reports that it has restarted the task in place after early crashes
 wait SECONDS                          time passes
 lead                                  another leader takes over
 tasks                                 what there is
@@ -46,7 +47,9 @@ from swarmpy.manager.policy.rebalance import start_rebalance
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
+from swarmpy.model.failures import record_status
 from swarmpy.model.hook import HookState
+from swarmpy.model.local_restart import LocalRestartPolicy, plan_local_restart
 from swarmpy.model.node import AbsenceCause, NodeAbsence
 from swarmpy.model.place import SlotId
 from swarmpy.model.release import UpdateHook
@@ -64,7 +67,7 @@ from swarmpy.model.states import (
     UpdateOrder,
     enum_name,
 )
-from swarmpy.model.task import Task
+from swarmpy.model.task import Task, TaskStatus
 from tests.support.cluster import TaskBehavior, node, service_spec
 from tests.support.planning import PlannerHarness
 from tests.support.scenario import check_scenario
@@ -224,6 +227,16 @@ class Story:
     def do_report(self, node_id: str, state: str) -> None:
         (task,) = (task for task in self.planning.tasks() if task.node_id == node_id and task.occupies_node)
         self.planning.tables.update(TASKS, self.planning.workers.terminate(task, TaskState[state.upper()]))
+
+    def do_restarted(self, slot: str, version: str, times: str) -> None:
+        tasks, now = self.planning.slots()[SlotId(int(slot))], self.planning.now
+        (task,) = (task for task in tasks if task.is_wanted and task.spec_version == int(version))
+        ended = TaskStatus(state=TaskState.FAILED, at=now, ready_since=now - 1, error="exit code 1", exit_code=1)
+        for _ in range(int(times)):
+            restart = plan_local_restart(task.id, LocalRestartPolicy(), ended, now - 1)
+            ended = msgspec.structs.replace(ended, local_restarts=restart.history)
+        status = msgspec.structs.replace(task.status, at=now, ready_since=now, local_restarts=ended.local_restarts)
+        self.planning.tables.update(TASKS, record_status(task, status, now))
 
     def do_wait(self, seconds: str) -> None:
         self.planning.now += float(seconds)
