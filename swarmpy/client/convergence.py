@@ -450,6 +450,11 @@ def goes_by_nodes(service: Service) -> bool:
     return service.spec.mode.kind.is_global
 
 
+def needs_nodes(service: Service, tasks: Iterable[Task] = ()) -> bool:
+    """Return True: any task may wait on a node that is down. Earlier releases needed the nodes for some services."""
+    return True
+
+
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:
     """Return whether tasks of this version can stay, because only their placement rules have changed."""
     return task_template(version.task, version.ports) == task_template(spec.task, target_ports(spec))

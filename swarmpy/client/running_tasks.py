@@ -9,11 +9,12 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.base import Model
-from swarmpy.model.states import TaskState, enum_name
+from swarmpy.model.states import NodeState, TaskState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
 if TYPE_CHECKING:
+    from swarmpy.client.nodes import Nodes
     from swarmpy.client.service_results import ListedService
     from swarmpy.client.tasks import Tasks
 
@@ -48,24 +49,35 @@ def rank_tasks(tasks: Iterable[Task], slot: str = "") -> list[Task]:
     return sorted(found, key=lambda task: (not task.is_endpoint, task.place, -task.created_at))
 
 
-async def find_running_tasks(services: _ServiceLookup, tasks: Tasks, ref: str) -> list[RunningTask]:
-    """Return the running tasks that `ref` names, ready ones first. `ref` is `SERVICE`, `SERVICE.SLOT` or a task id."""
+async def find_running_tasks(
+    services: _ServiceLookup, tasks: Tasks, ref: str, nodes: Nodes | None = None
+) -> list[RunningTask]:
+    """Return the running tasks that `ref` names: ready ones first and, with `nodes`, those on down nodes last.
+
+    `ref` is `SERVICE`, `SERVICE.SLOT` or a task id.
+    """
     parts = ref.split(".")  # service names have no dots
     if not all(parts) or len(parts) > 3:
         raise invalid(f"invalid task {ref!r}: use SERVICE, SERVICE.SLOT or a task ID")
     if len(parts) == 3:  # the full name of a task, which ends with its id
         return [await _find_task(tasks, parts[2], ref)]
     try:
-        service = (await services.get(parts[0])).service
+        listed = await services.get(parts[0])
     except SwarmError as error:
         if error.code is not Code.NOT_FOUND or len(parts) == 2:
             raise
         return [await _find_task(tasks, ref, ref)]
+    service = listed.service
     name, slot = service.spec.name, "".join(parts[1:])
     wanted = TaskFilter(service_ids=(service.id,), desired_states=(TaskState.RUNNING,))
     if service.spec.mode.kind.is_job:
         wanted = TaskFilter(service_ids=(service.id,))
-    ranked = rank_tasks(await tasks.list(wanted), slot)
+    found = await tasks.list(wanted)
+    ranked = rank_tasks(found, slot)
+    # The managers' count leaves out the tasks on nodes that are down, so the nodes are rarely needed.
+    if nodes is not None and len(ranked) > 1 and listed.status.running < sum(map(is_running, found)):
+        down = {node.id for node in await nodes.list() if node.state is NodeState.DOWN}
+        ranked.sort(key=lambda task: task.node_id in down)
     if not ranked:
         where = f" in slot {slot}" if slot else ""
         message = f"service {name} has no running task{where}; `swarmpy service ps {name}` shows its tasks"

@@ -412,10 +412,11 @@ class Services:
         Raises:
             SwarmError: NOT_FOUND; FAILED_PRECONDITION if no such task is running.
         """
+        from swarmpy.client.nodes import Nodes
         from swarmpy.client.running_tasks import find_running_tasks
         from swarmpy.client.tasks import Tasks
 
-        return await find_running_tasks(self, Tasks(self._stub, self._call), ref)
+        return await find_running_tasks(self, Tasks(self._stub, self._call), ref, Nodes(self._stub, self._call))
 
     async def exec(
         self,

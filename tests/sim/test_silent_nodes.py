@@ -14,7 +14,7 @@ from tests.sim.production.cluster import MANAGER, NODE_NAMES
 from tests.sim.production.model import ADMIN, DATABASE, QUORUM, WEB
 from tests.sim.production.shop import Shop, scenario
 from tests.sim.production.stack_releases import Releases, service
-from tests.sim.production.terminal import run_command
+from tests.sim.production.terminal import connect, run_command
 
 WORKERS = [name for name in NODE_NAMES if name != MANAGER]
 
@@ -102,6 +102,8 @@ async def test_the_command_of_the_network_issue_replaces_the_remaining_tasks(wor
     assert {world.cluster.node(name).absence.cause for name in WORKERS} == {AbsenceCause.NETWORK}
     (issue,) = (issue for issue in await world.cluster.issues() if issue.condition == Condition.NETWORK_SUSPECTED)
     assert "replace-tasks" in await swarmpy(world, "service ps --no-trunc site")
+    first, *_ = await connect(world.cluster).services.running_tasks("site")
+    assert first.task.node_id == MANAGER, "`service exec` chooses the replica that it can reach"
     assert not (await run_command(world.cluster, *issue.remedies[0].command)).status
     await world.cluster.wait(15)
     assert world.nodes_of("site").count(MANAGER) == len(WORKERS)

@@ -18,9 +18,10 @@ from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.audit import AuditServicer
 from swarmpy.manager.api.tunnels.task_calls import audit_detail
-from swarmpy.manager.store.tables import AUDIT_RECORDS, SERVICES, TOKENS, USERS
+from swarmpy.manager.store.tables import AUDIT_RECORDS, NODES, SERVICES, TOKENS, USERS
 from swarmpy.model.access import Grant, Role, Token, User
 from swarmpy.model.audit import AuditRecord, AuditTarget
+from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
@@ -93,6 +94,14 @@ async def test_an_instruction_for_a_release_is_named(audited, action):
     request = ReleaseRequest(old.spec_version, ReleaseAction[action.upper()])
     await audited.api.update(lambda tx: tx.update(SERVICES, replace(old, release_request=request)))
     assert audited.records[-1].targets == (AuditTarget("service", "shop_web", "shop", action),)
+
+
+@pytest.mark.parametrize(("cause", "action"), [("off", "confirm-off"), ("silent", "replace-tasks")])
+async def test_an_instruction_for_a_node_that_is_down_is_named(audited, cause, action):
+    await audited.start()
+    old = await audited.api.update(lambda tx: tx.create(NODES, Node("n", absence=NodeAbsence(1, AbsenceCause.NETWORK))))
+    await audited.api.update(lambda tx: tx.update(NODES, replace(old, absence=NodeAbsence(1, AbsenceCause(cause)))))
+    assert audited.records[-1].targets == (AuditTarget("node", "n", "", action, ("absence.cause",)),)
 
 
 def test_the_status_that_follows_from_a_change_is_no_changed_key():
