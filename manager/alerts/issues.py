@@ -140,11 +140,7 @@ def find_issues(
     settings, certificates = edge_settings(view), HostCertificates(view)
     has_edge = any(node.id not in down and serves_routes(node, settings) for node in view.all(NODES))
     if any(service.spec.routes for service in view.all(SERVICES)):
-        for node in view.all(NODES):
-            problems = (route_problems or {}).get(node.id)
-            is_expected = problems or (has_edge and serves_routes(node, settings))
-            if is_expected and not programs.has_fault(node, ProgramUse.ROUTES):
-                _record(findings, "node", node, _check_serving_node(node, problems))
+        _record_serving_nodes(findings, view, route_problems or {}, has_edge=has_edge)
     waits: list[TaskWait] = []
     for service in view.all(SERVICES):
         if is_helper(service.name):  # its failure is that of its service's update or restore
@@ -158,18 +154,15 @@ def find_issues(
         waits += (own_waits := waits_of(view, service, now) if down else [])
         _record(findings, "service", service, _check_tasks(view, service, down, own_waits, now))
     _record_unsaved_files(findings, view, reports)
-    findings.issues += (*network_issues(view, waits), *_swarm_issues(view, certificates, now))
+    findings.issues += network_issues(view, waits)
+    findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
+    findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
     _record_clocks(findings, view, clock_offsets)
     findings.issues += list(operation_issues(view, findings.issues, now))
     findings.issues = [_with_stack(view, issue) for issue in findings.issues]
     _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
-
-
-def _swarm_issues(view: StoreView, certificates: HostCertificates, now: float) -> Iterator[ClusterIssue]:
-    yield from (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
-    yield from (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
 
 
 def _record(findings: DetectedIssues, kind: str, row: Node | Service, results: _Checks) -> None:
@@ -215,6 +208,17 @@ def _record_outages(findings: DetectedIssues, view: StoreView, down: Mapping[str
         severity = Severity.CRITICAL if any(one.severity == Severity.CRITICAL for one in effects) else issue.severity
         findings.outages[issue.object_id] = services
         findings.issues[index] = with_services(replace(issue, severity=str(severity)), services)
+
+
+def _record_serving_nodes(
+    findings: DetectedIssues, view: StoreView, route_problems: Mapping[str, Sequence[str]], *, has_edge: bool
+) -> None:
+    settings = edge_settings(view)
+    for node in view.all(NODES):
+        problems = route_problems.get(node.id)
+        is_expected = problems or (has_edge and serves_routes(node, settings))
+        if is_expected and not programs.has_fault(node, ProgramUse.ROUTES):
+            _record(findings, "node", node, _check_serving_node(node, problems))
 
 
 def _record_pairs(findings: DetectedIssues, view: StoreView, faults: Mapping[str, FaultReport], now: float) -> None:
