@@ -43,6 +43,7 @@ LOCAL_ONLY = {
     "Backend",
     "Neighbour",
     "NodeAddress",
+    "NodeSilences",
     "TaskHostPorts",
     "ServiceEndpoint",
     "ServiceNetwork",
