@@ -49,9 +49,10 @@ def _replicated_states(context: ServiceContext, slots: Slots) -> dict[SlotId, De
 def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotId]) -> list[SlotId]:
     """Return the slots to remove when scaling down, in removal order.
 
-    Slots without a running task go first, then those that must leave their node anyway. Further slots are chosen so
-    that the rest stay spread over the placement preferences and the nodes; ties remove the highest slot. A service
-    that waits for its data keeps the lowest slots, which have had theirs the longest, and find it by their numbers.
+    Slots without a running task go first, then those on silent nodes, then those that must leave their node anyway.
+    Slots are chosen so that the rest stay spread over the placement preferences and the nodes; ties remove the highest
+    slot. A service that waits for its data keeps the lowest slots, which have had theirs the longest, and find it by
+    their numbers.
     """
     spec = context.service.spec
     excess = len(used) - context.service.desired_replicas
@@ -61,7 +62,8 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     if any(is_per_slot(mount) or context.service.waits_for(mount) for mount in volumes):
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
-    groups: dict[SlotId, tuple[str, ...]] = {}
+    staying: dict[SlotId, tuple[str, ...]] = {}
+    silent: dict[SlotId, tuple[str, ...]] = {}
     idle, leaving = [], []
     for slot in used:
         running = [task for task in slots[slot] if task.is_wanted and task.state is TaskState.RUNNING]
@@ -72,8 +74,9 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
         elif context.disposition(runs[-1]) is not NodeEffectOnTask.STAYS:
             leaving.append(slot)
         else:
+            groups = silent if context.is_on_silent_node(runs[-1]) else staying
             groups[slot] = (*(get_node_value(key, node) or "" for key in labels), "" if volumes else node.id)
-    return list(reversed([*_interleave(groups), *leaving, *idle]))[:excess]
+    return list(reversed([*_interleave(staying), *leaving, *_interleave(silent), *idle]))[:excess]
 
 
 def _interleave(groups: Mapping[SlotId, tuple[str, ...]]) -> list[SlotId]:

@@ -407,6 +407,10 @@ class ServiceContext:
         node = self.node(task.node_id) if task.node_id else None
         return node is not None and node.state is NodeState.DOWN
 
+    def is_on_silent_node(self, task: Task) -> bool:
+        """Return whether the task's node is down, or its heartbeat is overdue."""
+        return self.is_on_down_node(task) or self._is_silent(task.node_id)
+
     def needs_repair(self, node_id: str) -> bool:
         """Return whether a node cannot start this service's new tasks, because a program is missing or broken."""
         node = self.node(node_id) if node_id else None
