@@ -25,7 +25,7 @@ from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route_status import CertificateStatus
 from swarmpy.model.run_once import RESTART_ADVICE
 from swarmpy.model.service import MemberWait, Service
-from swarmpy.model.states import Availability, NodeState, TaskState, UpdateState, enum_name
+from swarmpy.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import NodeUpgrade
 from swarmpy.model.volume_claim import VolumeClaim
@@ -182,13 +182,16 @@ def for_exited_service(service: Service, task: Task) -> IssueAdvice:
 def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> IssueAdvice:
     """Explain why a slot has no stable task. `down` has the nodes that are down, by id."""
     task, name = slot.task, service.name
+    restart = f"`swarmpy service update --force {name}`"
     if task.is_wanted and task.node_id in down:
         node = down[task.node_id]
         cause = f"task {_task_name(service, task)} is on node {node.name}, which is down"
-        return IssueAdvice(cause, f"have an admin bring {node.name} back, or add a node that can run {name}")
+        fix = f"have an admin bring {node.name} back"
+        if service.spec.restart.condition is RestartCondition.NONE and task.state >= TaskState.STARTING:
+            return IssueAdvice(f"{cause} (the restart policy does not replace it)", f"{fix}, or run {restart}")
+        return IssueAdvice(cause, f"{fix}, or add a node that can run {name}")
     if task.is_wanted and not task.node_id and (task.pending_reason or service.allocation_problem):
         return for_pending_task(service, task)
-    restart = f"`swarmpy service update --force {name}`"
     if task.desired_reason and task.desired_state > TaskState.RUNNING:
         cause = f"task {_task_name(service, task)} was stopped: {_quote(task.desired_reason)}"
         return IssueAdvice(f"{cause} (the restart policy does not replace it)", f"run {restart}")

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.issues import Condition
 from swarmpy.model.node import AbsenceCause
-from swarmpy.model.spec import ServiceMode, ServiceSpec
-from swarmpy.model.states import Availability, ModeKind, NodeState
+from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec
+from swarmpy.model.states import Availability, ModeKind, NodeState, RestartCondition
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import MANAGER, NODE_NAMES
 from tests.sim.production.model import ADMIN, DATABASE, QUORUM, WEB
@@ -93,6 +93,18 @@ async def test_a_job_says_that_it_waits_for_its_result(world: Shop) -> None:
     await create_on_workers(world, "report", mode=ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1))
     await cut(world, *wanted_nodes(world, "report"))
     assert "may still run the job, for up to 5 minutes" in await swarmpy(world, "service ps --no-trunc report")
+
+
+@scenario
+async def test_the_issue_of_a_task_that_is_never_restarted_names_the_command_that_replaces_it(world: Shop) -> None:
+    task = replace(shop.initial_spec(WEB).task, restart=RestartPolicy(condition=RestartCondition.NONE))
+    await create_on_workers(world, "once", task=task)
+    await cut(world, *wanted_nodes(world, "once"))
+    await world.cluster.wait(120)
+    assert not world.nodes_of("once")
+    assert "`swarmpy service update --force once`" in await swarmpy(world, "alert issues")
+    await swarmpy(world, "service update --force once")
+    await world.until(lambda: world.nodes_of("once"))
 
 
 @scenario
