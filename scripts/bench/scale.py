@@ -182,13 +182,15 @@ async def measure_outage(workers: int, tasks: int, outage_s: float, options: lis
     async with Cluster(managers=3, options=[*STOP_TASKS, *options]) as cluster, simulated_workers() as fleet:
         client = (await cluster.leader()).client
         token = await client.cluster.join_tokens()
-        await fleet.run_command("join", workers, token.tokens.worker, token.addr)
+        joined_s = await fleet.run_command("join", workers, token.tokens.worker, token.addr)
+        print(f"{workers} workers joined in {joined_s:.1f} s (rate-limited)", flush=True)
         await fleet.run_command("connected")
         await client.services.create(spread_spec("many", tasks), timeout_s=CALL_TIMEOUT_S)
         await fleet.run_command("started", tasks)
         await asyncio.sleep(SETTLE_S)
         before = {task.id for task in await client.tasks.list(timeout_s=CALL_TIMEOUT_S)}
         term = (await client.cluster.consensus(timeout_s=CALL_TIMEOUT_S)).term
+        print(f"{len(before)} tasks run; suspending the workers", flush=True)
         os.kill(fleet.pid, signal.SIGSTOP)
         try:
             await asyncio.sleep(outage_s)
@@ -196,6 +198,7 @@ async def measure_outage(workers: int, tasks: int, outage_s: float, options: lis
         finally:
             os.kill(fleet.pid, signal.SIGCONT)
         returned_s = await fleet.run_command("connected")
+        print("all workers have returned", flush=True)
         await asyncio.sleep(SETTLE_S)
         after = await client.tasks.list(timeout_s=CALL_TIMEOUT_S)
         elections = (await client.cluster.consensus(timeout_s=CALL_TIMEOUT_S)).term - term
