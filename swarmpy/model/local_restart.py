@@ -25,7 +25,7 @@ from swarmpy.model.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import Reason
 
 ACKNOWLEDGEMENT_WAIT_S: Final = 2.5
-"""How long a node waits for the managers to acknowledge an exit. That covers an ordinary election."""
+"""How long a node waits for the managers to acknowledge an exit, by default. That covers an ordinary election."""
 
 
 class LocalRestartPolicy(Model, frozen=True):

@@ -6,6 +6,7 @@ import os
 import signal
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.container import ContainerStatus
@@ -28,7 +29,9 @@ def get(*target) -> str:
 
 
 async def test_tasks_are_restarted_in_place_and_counted_when_the_manager_returns(tmp_path):
-    async with OverlaySwarm(2) as swarm:
+    swarm = OverlaySwarm(2)
+    swarm.spec = replace(swarm.spec, heartbeat_period_s=4.0)  # an exit waits a little longer than that
+    async with swarm:
         (manager, worker), outside = swarm.nodes, swarm.hosts.locate(OUTSIDE).netns
         network, starts = await swarm.create_network("n"), tmp_path / "starts"
         await manager.cli("secret", "create", "word", "-", stdin=b"x")

@@ -12,7 +12,7 @@ from typing import Final
 
 from swarmpy.model.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.neighbours import NO_NEIGHBOUR_CHANGES, NeighbourChanges, NeighbourTable
-from swarmpy.worker.dataplane.reachability import avoided_backends
+from swarmpy.worker.dataplane.reachability import avoided_backends, is_named
 
 _ORDER: Final = attrgetter("slot", "task_id")
 
@@ -101,7 +101,7 @@ class EndpointTable:
         """Replace the sets of nodes that this node cannot reach, at all and over overlays, and return the diff."""
         changed_nodes = (node_ids ^ self.unreachable_nodes) | (blocked_overlays ^ self._blocked_overlays)
         self.unreachable_nodes, self._blocked_overlays = node_ids, blocked_overlays
-        touched = {backend.service_id for backend in self._backends.values() if backend.node_id in changed_nodes}
+        touched = {backend.service_id for backend in self._backends.values() if is_named(backend, changed_nodes)}
         return EndpointDiff(changed=frozenset(touched & self._services.keys()))
 
     def is_backend(self, task_id: str) -> bool:

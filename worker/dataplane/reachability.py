@@ -27,10 +27,11 @@ def avoided_backends(
     """Return those of one service's backends that are on unreachable nodes and can be replaced by others.
 
     Args:
+        unreachable_nodes: their IDs, and those of this node's tasks that are down while it has no managers.
         neighbours: the tasks' addresses on networks, by task ID.
     """
-    lost = [one for one in backends if one.node_id in unreachable_nodes]
-    usable = [one for one in backends if not (one.starting or one.node_is_down or one.node_id in unreachable_nodes)]
+    lost = [backend for backend in backends if is_named(backend, unreachable_nodes)]
+    usable = [one for one in backends if not (one.starting or one.node_is_down or is_named(one, unreachable_nodes))]
     avoided: list[Backend] = []
     for version in dict.fromkeys(map(_version, lost)):
         others = [one for one in usable if _version(one) in _replacements(version)]
@@ -46,6 +47,11 @@ def avoided_backends(
             and closed_on_all.issubset(one.closed_ports)
         )
     return avoided
+
+
+def is_named(backend: Backend, ids: Collection[str]) -> bool:
+    """Return whether the IDs include that of a backend's node or of its task."""
+    return backend.node_id in ids or backend.task_id in ids
 
 
 class _Version(NamedTuple):

@@ -202,6 +202,7 @@ class ClusterComponents:
         """Run the components until cancelled. Tasks keep running after the worker exits."""
         lag = EventLoopLagMonitor()
         metrics = MetricsEndpoint(self._runtime, self.session, self.endpoints, self.edge, self._peers, lag)
+        self.runner.follow_down_tasks(self.endpoints.set_down_tasks)
         self.runner.drain(0, ())  # discard revisions from a previous cluster
         with self._runtime.use_name_server(self._name_server):
             async with (

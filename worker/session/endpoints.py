@@ -131,6 +131,7 @@ class EndpointUpdateForwarder:
         self._listeners: list[DataPlaneStateListener] = []
         self._unreachable_nodes: frozenset[str] = frozenset()
         self._blocked_overlays: frozenset[str] = frozenset()
+        self._down_tasks: frozenset[str] = frozenset()
         self._unreachable_changed = asyncio.Event()
         for table in tables:
             table.reset(self._report_if_changed)
@@ -184,6 +185,11 @@ class EndpointUpdateForwarder:
     def set_blocked_overlays(self, node_ids: frozenset[str]) -> None:
         """Tell the data plane's DNS server which nodes overlay networks do not reach."""
         self._blocked_overlays = node_ids
+        self._unreachable_changed.set()
+
+    def set_down_tasks(self, task_ids: frozenset[str]) -> None:
+        """Have the data plane avoid these tasks of this node, in the same way as those on unreachable nodes."""
+        self._down_tasks = task_ids
         self._unreachable_changed.set()
 
     def on_session_start(self) -> None:
@@ -345,7 +351,7 @@ class EndpointUpdateForwarder:
         while True:
             self._unreachable_changed.clear()
             try:
-                await plane.send_unreachable_nodes(self._unreachable_nodes, self._blocked_overlays)
+                await plane.send_unreachable_nodes(self._unreachable_nodes | self._down_tasks, self._blocked_overlays)
             except SwarmError:
                 return  # the event stream ends too, and the next connection starts with the current set
             await self._unreachable_changed.wait()

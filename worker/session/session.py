@@ -304,7 +304,7 @@ class Session:
                 self._relayed_leader = self._selector.unreachable_leader = leader if welcome.is_relayed else ""
                 self._backup.on_session_start(welcome.heartbeat_period_s, acks_heartbeats=welcome.acks_heartbeats)
                 self.sessions += 1
-                self._runner.set_connected(is_connected=True)
+                self._runner.set_connected(is_connected=True, heartbeat_period_s=welcome.heartbeat_period_s)
                 self._callbacks.opened()
                 _log.info("session_opened", manager=address, session=welcome.session_id, is_relayed=welcome.is_relayed)
                 return await self._serve(call, welcome, dialer)

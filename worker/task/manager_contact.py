@@ -23,6 +23,7 @@ WAITS_AFTER_REBOOT: Final = (
     f"have been restored elsewhere: {RECONNECT_ADVICE}"
 )
 
+_WAIT_IN_HEARTBEATS: Final = 1.25
 _MAX_TASKS_SHOWN: Final = 5
 _WITHOUT_MANAGERS: Final = "without-managers"
 _log = structlog.get_logger()
@@ -44,7 +45,7 @@ class ManagerContact:
 
     def __init__(self, clock: Clock, run_dir: Path | None = None) -> None:
         self._clock, self._run_dir = clock, run_dir
-        self.has_session = False
+        self._session_wait_s = ACKNOWLEDGEMENT_WAIT_S
         self.has_shut_down = self._has_marker(TASKS_STOPPED)
         """Whether swarmpyd has stopped all tasks since the last session. They then wait, as after a reboot."""
         self._lost_s = -NEVER if self._has_marker(_WITHOUT_MANAGERS) else NEVER
@@ -55,14 +56,15 @@ class ManagerContact:
         """Whether the last session, or the last attempt to open one, has failed."""
         return self._lost_s < NEVER
 
-    def record_session(self) -> None:
-        self.has_session, self.has_shut_down, self._lost_s = True, False, NEVER
-        self._earliest_s = min(self._earliest_s, self._clock.monotonic() + ACKNOWLEDGEMENT_WAIT_S)
+    def record_session(self, heartbeat_period_s: float) -> None:
+        """Record that a session has opened. Managers that ask for rarer heartbeats are busier, and get more time."""
+        self._session_wait_s = max(ACKNOWLEDGEMENT_WAIT_S, _WAIT_IN_HEARTBEATS * heartbeat_period_s)
+        self.has_shut_down, self._lost_s = False, NEVER
+        self._earliest_s = min(self._earliest_s, self._clock.monotonic() + self._session_wait_s)
         self._set_marker(_WITHOUT_MANAGERS, exists=False)
         self._set_marker(TASKS_STOPPED, exists=False)
 
     def record_loss(self) -> None:
-        self.has_session = False
         if not self.is_lost:
             self._lost_s = self._clock.monotonic()
             self._set_marker(_WITHOUT_MANAGERS, exists=True)
@@ -72,7 +74,7 @@ class ManagerContact:
 
         An open session proves nothing: a dead host is noticed only after seconds, and a leader may lack its quorum.
         """
-        return max(min(reported_s, self._lost_s) + ACKNOWLEDGEMENT_WAIT_S, self._earliest_s)
+        return max(min(reported_s + self._session_wait_s, self._lost_s + ACKNOWLEDGEMENT_WAIT_S), self._earliest_s)
 
     def _has_marker(self, name: str) -> bool:
         return self._run_dir is not None and (self._run_dir / name).exists()

@@ -111,6 +111,8 @@ class TaskRunner:
         self.reports = TaskStatusOutbox(timers, self._on_acknowledged)
         self._events, self._is_kept, self._starts = events, is_kept, starts
         self._local_listeners: list[LocalTaskListener] = []
+        self._down_tasks: frozenset[str] = frozenset()
+        self._down_listener: Callable[[frozenset[str]], None] | None = None
         self.recovered = asyncio.Event()
         callbacks = self._notify_local, self._notify_service, self._restart_obstacle
         self._operations = TaskOperations(executors, journal, self.reports, clock, *callbacks, keep_log, starts)
@@ -119,6 +121,11 @@ class TaskRunner:
     def subscribe(self, listener: LocalTaskListener) -> None:
         """Notify `listener` about local tasks from now on."""
         self._local_listeners.append(listener)
+
+    def follow_down_tasks(self, listener: Callable[[frozenset[str]], None]) -> None:
+        """Tell `listener`, instead of any earlier one, which tasks are not ready while no manager can withdraw them."""
+        self._down_listener = listener
+        listener(self._down_tasks)
 
     @property
     def assignments(self) -> Mapping[str, Assignment]:
@@ -393,12 +400,13 @@ class TaskRunner:
             return "the node's address has changed"
         return ""
 
-    def set_connected(self, *, is_connected: bool) -> None:
+    def set_connected(self, *, is_connected: bool, heartbeat_period_s: float = 0.0) -> None:
         """Record that a session has opened, or that a session or an attempt to open one has ended."""
         if is_connected:
-            self.contact.record_session()
+            self.contact.record_session(heartbeat_period_s)
         else:
             self.contact.record_loss()
+        self._announce_down_tasks()
         for tracked in list(self._tasks.values()):
             if tracked.pending_restart is not None:
                 self._poke(tracked)
@@ -477,8 +485,18 @@ class TaskRunner:
             listener.on_task_released(task_id)
 
     def _notify_service(self, task: Assignment, before: TaskStatus, after: TaskStatus | None) -> None:
+        if self.contact.is_lost:
+            self._announce_down_tasks()
         if self._events is not None:
             self._events.publish_task_change(task, before, after)
+
+    def _announce_down_tasks(self) -> None:
+        unreported = (tracked for tracked in self._tasks.values() if self.contact.is_lost and not tracked.acknowledged)
+        down = frozenset(tracked.id for tracked in unreported if not tracked.status.ready)
+        if down != self._down_tasks:
+            self._down_tasks = down
+            if self._down_listener is not None:
+                self._down_listener(down)
 
     def _notify_health(self, task: Assignment, health: HealthState) -> None:
         if self._events is not None:

@@ -48,6 +48,12 @@ def test_a_task_is_avoided_only_if_others_can_replace_it(backends, expected) -> 
     assert serving(table_of(*backends)) == expected
 
 
+def test_a_single_task_that_is_down_is_avoided_until_it_is_back() -> None:
+    table = table_of(on("a", "a1"), on("a", "a2"), lost="")
+    assert (table.set_unreachable_nodes(frozenset({"a1"})).changed, serving(table)) == ({"web"}, ["a2"])
+    assert (table.set_unreachable_nodes(frozenset()).changed, serving(table)) == ({"web"}, ["a1", "a2"])
+
+
 @pytest.mark.parametrize("standby", [False, True])
 def test_the_name_of_the_canaries_keeps_the_last_one(standby) -> None:
     lost, other = (on(node, canary=True, standby=standby) for node in "bc")

@@ -99,6 +99,28 @@ async def test_node_without_managers_waits_only_for_the_backoff(node: RunnerHarn
     assert starts(node) == 3
 
 
+async def test_managers_that_ask_for_rare_heartbeats_get_more_time_until_the_session_ends(node: RunnerHarness) -> None:
+    node.runner.set_connected(is_connected=True, heartbeat_period_s=20.0)
+    await node.put(restartable())
+    await crash(node)
+    await node.clock.advance(10.0)
+    assert starts(node) == 1
+    node.runner.set_connected(is_connected=False)
+    await node.clock.advance(ACKNOWLEDGEMENT_WAIT_S)
+    assert starts(node) == 2
+
+
+async def test_data_plane_avoids_the_task_only_while_it_is_down(node: RunnerHarness) -> None:
+    announced: list[frozenset[str]] = []
+    node.runner.follow_down_tasks(announced.append)
+    await node.put(restartable(delay_s=5.0))
+    await lose_managers(node)
+    await crash(node)
+    assert announced == [set(), {"a"}]
+    await node.clock.advance(5.0)
+    assert announced == [set(), {"a"}, set()]
+
+
 async def test_managers_that_return_during_the_backoff_replace_the_task(node: RunnerHarness) -> None:
     await node.put(restartable(delay_s=20.0))
     await lose_managers(node)
