@@ -133,6 +133,14 @@ class Hosts(Cluster):
         for node in nodes:
             await node.ready()
 
+    def restart_daemon(self, node: Node) -> None:
+        """Start a killed swarmpyd again, as systemd would. It is not a boot, so it joins its children's mounts."""
+        boot, node.wrap = node.wrap, ("nsenter", f"--mount=/proc/{node.pid('worker')}/ns/mnt")
+        try:
+            node.start()
+        finally:
+            node.wrap = boot
+
     async def destroy(self, *nodes: Node) -> None:
         """Cut the power of hosts, and replace their disks with empty ones."""
         await self.power_off(*nodes)

@@ -89,6 +89,6 @@ async def _kill_node_process(swarm: Swarm, host: Node, rng: random.Random) -> No
     swarm.note(f"killing {name} on {host.name}")
     await asyncio.to_thread(host.kill, name)
     if name == "swarmpyd":
-        host.start()  # as systemd would
+        swarm.hosts.restart_daemon(host)
     await until(lambda: name in host.pids(), what=f"{name} runs on {host.name} again")
     await host.ready()

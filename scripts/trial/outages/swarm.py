@@ -73,7 +73,8 @@ class Swarm(Deployment):
 
     def undisturbed(self, since_s: float) -> list[Figure]:
         """Return the figures of the requests from then until now, of which none may have failed."""
-        return figures.undisturbed(self.operations(), self._clients, Period(since_s, time.time()))
+        period = Period(since_s, time.time())  # before the records are read, which can take seconds
+        return figures.undisturbed(self.operations(), self._clients, period)
 
     async def watch_programs(self) -> None:
         """Add to `samples` until canceled. Each change also goes to the transcript."""
