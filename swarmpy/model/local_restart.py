@@ -24,7 +24,7 @@ from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import Reason
 
-ACKNOWLEDGEMENT_WAIT_S: Final = 2.5
+ACKNOWLEDGEMENT_WAIT_S: Final = 2.0
 """How long a node waits for the managers to acknowledge an exit, by default. That covers an ordinary election."""
 
 

@@ -23,7 +23,6 @@ WAITS_AFTER_REBOOT: Final = (
     f"have been restored elsewhere: {RECONNECT_ADVICE}"
 )
 
-_WAIT_IN_HEARTBEATS: Final = 1.25
 _MAX_TASKS_SHOWN: Final = 5
 _WITHOUT_MANAGERS: Final = "without-managers"
 _log = structlog.get_logger()
@@ -58,7 +57,7 @@ class ManagerContact:
 
     def record_session(self, heartbeat_period_s: float) -> None:
         """Record that a session has opened. Managers that ask for rarer heartbeats are busier, and get more time."""
-        self._session_wait_s = max(ACKNOWLEDGEMENT_WAIT_S, _WAIT_IN_HEARTBEATS * heartbeat_period_s)
+        self._session_wait_s = max(ACKNOWLEDGEMENT_WAIT_S, heartbeat_period_s)
         self.has_shut_down, self._lost_s = False, NEVER
         self._earliest_s = min(self._earliest_s, self._clock.monotonic() + self._session_wait_s)
         self._set_marker(_WITHOUT_MANAGERS, exists=False)
