@@ -13,15 +13,22 @@ import pytest
 
 from tests.sim.production.bugs import BUGS
 from tests.sim.production.exemptions import EXEMPT_METHODS, writing_methods
-from tests.sim.production.simulation import FIRST_PROGRAM_SEED, run_seed
+from tests.sim.production.simulation import FIRST_CUT_SEED, FIRST_OUTAGE_SEED, FIRST_PROGRAM_SEED, run_seed
 from tests.sim.raft.planted import patched
 
 REGRESSION_SEEDS = (60, 66, 67, 106, 248, 278, 588, 653, 732, 766, 1149, 1451)
-FIXED_SEEDS = (*range(25), *range(FIRST_PROGRAM_SEED, FIRST_PROGRAM_SEED + 5), *REGRESSION_SEEDS)
+FIXED_SEEDS = (
+    *range(25),
+    *range(FIRST_PROGRAM_SEED, FIRST_PROGRAM_SEED + 5),
+    *range(FIRST_CUT_SEED, FIRST_CUT_SEED + 2),
+    *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 15),
+    *REGRESSION_SEEDS,
+)
+SOAK_SEEDS = (*range(FIRST_CUT_SEED + 100), *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400))
 if "SWARMPY_SEED" in os.environ:
     SEEDS = [int(os.environ["SWARMPY_SEED"])]
 else:
-    SEEDS = range(2000) if os.environ.get("HYPOTHESIS_PROFILE") == "soak" else FIXED_SEEDS
+    SEEDS = SOAK_SEEDS if os.environ.get("HYPOTHESIS_PROFILE") == "soak" else FIXED_SEEDS
 SEARCHED_SEEDS = 300
 """How many seeds are tried for something that the first ones no longer do, after a change of the model or product."""
 
@@ -42,7 +49,7 @@ def test_a_third_of_the_long_operations_start_during_another() -> None:
 def test_every_writing_rpc_is_used_by_the_model_or_exempt() -> None:
     unused = writing_methods() - EXEMPT_METHODS.keys()
     assert EXEMPT_METHODS.keys() <= writing_methods(), "these exemptions are stale"
-    for seed in range(SEARCHED_SEEDS):
+    for seed in (*FIXED_SEEDS, *range(SEARCHED_SEEDS)):
         served = outcome_of(seed).methods
         assert served.isdisjoint(EXEMPT_METHODS), (
             f"seed {seed} uses {served & EXEMPT_METHODS.keys()}: drop the exemption"

@@ -13,7 +13,10 @@ from msgspec.structs import replace
 from swarmpy.manager.api import rollbacks
 from swarmpy.manager.backups import plan as backup_plan
 from swarmpy.manager.deploys import applying
+from swarmpy.manager.dispatcher import assignments, dispatcher
 from swarmpy.manager.operations import arbiter, holds
+from swarmpy.manager.orchestrator import slot
+from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots.plan import Turn
 from swarmpy.manager.store.tables import BACKUPS
@@ -22,7 +25,9 @@ from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.manager.volumes import recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
+from swarmpy.model import absence
 from swarmpy.model.operation import OperationKind
+from swarmpy.model.spec import ServiceMode
 from swarmpy.model.task import Task
 from tests.sim.production.worker import Worker
 from tests.sim.raft.planted import Patch, always
@@ -111,6 +116,20 @@ def _voiding_missing_claims(original):
         return replace(checked, is_missing=False, is_void=True, copy=None) if checked.is_missing else checked
 
     return with_reports
+
+
+def _restarting_jobs_too(original):
+    def local_restart_policy(service, task):
+        return original(replace(service, spec=replace(service.spec, mode=ServiceMode())), task)
+
+    return local_restart_policy
+
+
+def _storing_nothing(original):
+    async def store_silences(*arguments) -> None:
+        """The next leader learns nothing."""
+
+    return store_silences
 
 
 BUGS = {
@@ -209,5 +228,41 @@ BUGS = {
         needed={"deploy"},
         symptom="rule 19: .* is blamed",
         seed=1504,
+    ),
+    "a node without managers revives a job's task": Bug(
+        (Patch(assignments, "local_restart_policy", _restarting_jobs_too),),
+        needed={"lose_managers"},
+        symptom="rule 20: .* belongs to a job",
+        seed=10_000,
+    ),
+    "a new leader starts a dead node's clock again": Bug(
+        (Patch(dispatcher, "store_silences", _storing_nothing),),
+        needed={"lose_power"},
+        symptom="rule 21: .* lacks",
+        seed=10_007,
+    ),
+    "a silent node's task is stopped without a replacement": Bug(
+        (Patch(slot, "_takes_over_from_lost", always(True)),),
+        needed={"cut_worker"},
+        symptom="rule 22: .* was stopped without a replacement",
+        seed=10_000,
+    ),
+    "workers that fall silent together lose all their tasks": Bug(
+        (Patch(ServiceContext, "_is_needed", always(True)),),
+        needed={"cut_most_workers"},
+        symptom="rule 23: .* had a reachable replica",
+        seed=10_000,
+    ),
+    "a job does not wait for its silent node": Bug(
+        (Patch(absence, "JOB_WAIT_S", lambda _: 30.0),),
+        needed={"cut_job"},
+        symptom="rule 24: .* started although",
+        seed=10_000,
+    ),
+    "the only copy of a service is replaced like any task": Bug(
+        (Patch(absence, "awaits_confirmation", always(False)),),
+        needed={"cut_scheduler"},
+        symptom="rule 25: .* started while",
+        seed=10_000,
     ),
 }

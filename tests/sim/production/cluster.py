@@ -118,6 +118,7 @@ class SimulatedCluster:
         self.raft, self._observer = FakeGroup(), observer
         self.broken_pairs: list[PingResult] = []
         self.pair_test_s = 0.0
+        self.failing_services: set[str] = set()  # the ids of those that fail their requests
         self._term: list[asyncio.Task] = []
         self.clients: list[asyncio.Task] = []
         self.extra_loops: list[Callable[[Scheduler], Coroutine[object, object, None]]] = []  # for the next leaders
@@ -154,7 +155,13 @@ class SimulatedCluster:
             dispatcher,
             Allocator(store, clock),
             scheduler,
-            Orchestrator(store, clock=clock, random_bytes=random_bytes, is_silent=dispatcher.is_silent),
+            Orchestrator(
+                store,
+                clock=clock,
+                random_bytes=random_bytes,
+                is_silent=dispatcher.is_silent,
+                is_failing_requests=self.failing_services.__contains__,
+            ),
             ConstraintEnforcer(store),
             RebootRunner(store, self.raft, clock, self._order_reboot),
             UpgradeRunner(store, self.raft, clock, Path(), self.installations.connect),

@@ -21,16 +21,14 @@ _EXEMPTIONS = {
     "configs share their code with secrets, and one that is in use cannot be removed": {
         "Control": "CreateConfig UpdateConfig RemoveConfig RemoveSecret"
     },
-    "the model has a fixed set of nodes; test_node_data.py and test_backups.py remove and replace some": {
-        "Control": "RemoveNode",
+    "the model removes no node that has data; test_node_data.py and test_backups.py remove and replace some": {
         "Restores": "AdoptData",
     },
     "the simulated nodes have no Docker; test_adopt_compose.py and `make apps PART=adopt` use a real one": {
         "Adoptions": "SetAdoption",
         "NodeAdoptions": "InspectProject PullImage SaveImage TakeOver",
     },
-    "test_silent_nodes.py has scenarios for it": {"Control": "SetNodeAbsence"},
-    "the model has no jobs; test_node_data.py runs commands during moves and outages": {"Control": "RunCommand"},
+    "test_node_data.py runs commands during moves and outages": {"Control": "RunCommand"},
     "the simulation has no rebalancer, which moves only tasks without data": {"Control": "RebalanceService"},
     "the model's deployed stack has no backups; test_updates.py has scenarios, with killed leaders": {
         "Restores": "RestoreStack"

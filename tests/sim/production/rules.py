@@ -99,6 +99,9 @@ class TaskObserver:
         if running := [one.version.name for one in worker.processes.values() if one.status.state is TaskState.RUNNING]:
             self._model.violations.append(f"rule 3: {worker.name} was rebooted while it ran {running}")
 
+    def revived(self, process: Process) -> None:
+        """A task that is restarted in place continues with the data that it had."""
+
     def restarting(self, worker: Worker) -> None:
         """No rule of this class concerns a restart."""
 
@@ -140,7 +143,8 @@ async def _check_data_issues(cluster: SimulatedCluster, model: Model) -> None:
 def _check_crashes(cluster: SimulatedCluster) -> None:
     for task in cluster.store.view().all(TASKS):
         if any(at > task.created_at for at in task.crash_times):  # earlier ones are inherited
-            assert task.exit_code == 1, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
+            codes = {run.exit_code for run in (task, task.local_restarts) if run}
+            assert 1 in codes, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
 
 
 def _check_verdicts(cluster: SimulatedCluster) -> None:

@@ -13,6 +13,7 @@ from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec import Placement, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
 from tests.sim.production.cluster import SimulatedCluster, simulated_cluster
+from tests.sim.production.cuts import Cuts
 from tests.sim.production.data_operations import DataOperations
 from tests.sim.production.data_rules import DataObserver
 from tests.sim.production.domains import Domains
@@ -21,6 +22,8 @@ from tests.sim.production.faults import Faults
 from tests.sim.production.maintenance import Maintenance
 from tests.sim.production.model import DATABASE, QUORUM, WEB, Model, initial_spec
 from tests.sim.production.operations import Operations
+from tests.sim.production.outage_rules import OutageObserver
+from tests.sim.production.outages import Outages
 from tests.sim.production.programs import Programs
 from tests.sim.production.project_files import check_files
 from tests.sim.production.rules import check_firewalls, check_rules
@@ -33,6 +36,11 @@ BOOT_S = 10.0
 """Long enough for the node to count as down."""
 FIRST_PROGRAM_SEED = 1500
 """The seeds from this one on also break the nodes' programs."""
+FIRST_CUT_SEED = 2000
+"""The seeds from this one on also cut most workers off, and lose the managers."""
+FIRST_OUTAGE_SEED = 10_000
+"""The seeds from this one on have the services, operations and rules of `outages.py` instead."""
+OUTAGES = 4
 FILES = BackupPolicy(schedule="@hourly")
 DUMP = replace(FILES, mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
 
@@ -54,7 +62,26 @@ class Outcome:
 def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
     """Run a seed, unless it lacks one of the operations with the `needed` names."""
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        return runner.run(_simulate(seed, needed))
+        return runner.run((_simulate_outages if seed >= FIRST_OUTAGE_SEED else _simulate)(seed, needed))
+
+
+async def _simulate_outages(seed: int, needed: Set[str]) -> Outcome:
+    model, failure, rng = Model(), "", random.Random(seed)
+    observer = OutageObserver(model)
+    async with simulated_cluster(observer, random.Random(-seed - 1).randbytes) as cluster:
+        outages = Outages(cluster, model, rng, observer=observer)
+        weights = outages.operations()
+        plan = rng.choices(list(weights), list(weights.values()), k=OUTAGES)
+        try:
+            if needed <= {operation.__name__ for operation in plan}:
+                await outages.start()
+                for operation in plan:
+                    model.log.append(f"-- {cluster.clock.now():.1f} {operation.__name__}")
+                    await operation()
+                    await outages.recover()
+        except AssertionError as error:
+            failure = "\n".join((str(error), *model.log))
+    return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
 
 
 async def _simulate(seed: int, needed: Set[str]) -> Outcome:
@@ -63,8 +90,9 @@ async def _simulate(seed: int, needed: Set[str]) -> Outcome:
     async with simulated_cluster(observer, random.Random(-seed - 1).randbytes) as cluster:
         try:
             domains = Domains(cluster, model, random.Random(f"domains {seed}")) if seed % 5 == 4 else None
+            cuts = Cuts(cluster, model, random.Random(f"cuts {seed}")) if seed >= FIRST_CUT_SEED else None
             programs = Programs(cluster, model, random.Random(f"runc {seed}")) if seed >= FIRST_PROGRAM_SEED else None
-            await _run(cluster, model, observer, random.Random(seed), needed, domains, programs)
+            await _run(cluster, model, observer, random.Random(seed), needed, domains, programs, cuts)
         except AssertionError as error:
             failure = "\n".join((str(error), *model.log, f"in progress: {cluster.operations()}"))
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
@@ -78,6 +106,7 @@ async def _run(
     needed: Set[str],
     domains: Domains | None,
     programs: Programs | None,
+    cuts: Cuts | None,
 ) -> None:
     releases, data = Operations(cluster, model, rng), DataOperations(cluster, model, rng)
     actors = [releases, data, *(kind(cluster, model, rng) for kind in (Maintenance, Faults, Remedies))]
@@ -109,10 +138,8 @@ async def _run(
 
     for operation in plan:
         model.log.append(f"-- {cluster.clock.now():.1f} {operation.__name__}")
-        if domains:
-            await domains.step()
-        if programs:
-            await programs.step()
+        for actor in filter(None, (cuts, domains, programs)):
+            await actor.step()
         await operation()
         await cluster.wait(rng.choice([0, 0, 1, 3]))
         await check()

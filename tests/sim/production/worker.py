@@ -2,7 +2,8 @@
 
 An image's tag says how its tasks behave: `app:7-9000` listens on port 9000, and `app:8-8000-crash` exits at once.
 With `-latecrash` a task exits after it has become ready, and with `-deaf` it becomes ready without any listener.
-A task with the command `sleep 20` completes after that many seconds.
+With `-slowstop` it keeps running for `SLOW_STOP_S` after it was told to stop. A task with the command `sleep 20`
+completes after that many seconds.
 """
 
 from __future__ import annotations
@@ -25,17 +26,20 @@ from swarmpy.api.v1 import edge_pb2
 from swarmpy.clock import Clock
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model import local_restart
 from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.firewall import FirewallSettings
 from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.model.image_volumes import unnamed_data_paths
+from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
 from swarmpy.model.node import Capability, NodeDescription, Platform
 from swarmpy.model.place import SlotId
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.model.service import ServiceVersion, version_id
+from swarmpy.model.spec import Resources
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.task import LocalRestarts, TaskStatus
 from swarmpy.model.volume_claim import slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.reasons import Reason
@@ -52,6 +56,7 @@ USE_SPEEDUP = 75
 """The model divides the times of a volume's record by this, both the product's and those that the manual promises."""
 USE_INTERVAL_S = inventory.USE_INTERVAL_S / USE_SPEEDUP
 LATE_CRASH_S = 7.0
+SLOW_STOP_S = 3.0
 DESCRIPTION = NodeDescription(
     capabilities=tuple(map(str, Capability)),
     engine_version=__version__,
@@ -63,7 +68,13 @@ MISSING_RUNTIME = ProgramFault("runc", "is missing", (ProgramUse.DEFAULT_RUNTIME
 
 @dataclass
 class Process:
-    """A task as it really is, whatever the manager believes."""
+    """A task as it really is, whatever the manager believes.
+
+    Attributes:
+        prepared_at, stops_at: when a slow preparation, or a slow stop, will end.
+        restart: the time and the history of a restart in place, while the task waits for it.
+        is_assigned: False once the manager has withdrawn the task, which is forgotten when it has stopped.
+    """
 
     id: str
     node: str
@@ -75,6 +86,14 @@ class Process:
     has_corrupt_data: bool = False
     ticks: int = 0
     hostname: str = ""
+    prepared_at: float | None = None
+    stops_at: float | None = None
+    restart: tuple[float, LocalRestarts] | None = None
+    is_assigned: bool = True
+
+    @property
+    def is_running(self) -> bool:
+        return self.status.state is TaskState.RUNNING
 
     @property
     def image(self) -> str:
@@ -113,6 +132,9 @@ class Observer(Protocol):
 
     def started(self, process: Process) -> None: ...
 
+    def revived(self, process: Process) -> None:
+        """Called after a node without managers has restarted a task in place."""
+
     def stopping(self, process: Process) -> None:
         """Called before a ready task is stopped on the manager's order."""
 
@@ -147,10 +169,14 @@ class Worker:
         self.refused_versions: set[tuple[str, str]] = set()  # a service and an image whose new tasks fail
         self.returns_at: float | None = None
         self.has_runtime = True
+        self.pull_time_s = 0.0
+        self._next_session_at = 0.0
         self.release, self._created_at = __version__, 0.0
         self.transfer_calls: list[str] = []
         self._versions: dict[str, ServiceVersion] = {}
         self._outbox: asyncio.Queue[pb.WorkerMessage | None] | None = None
+        self._half_open: asyncio.Queue[pb.WorkerMessage | None] | None = None
+        self._assignments: dict[str, pb.AssignedTask] = {}
         self._ports, self._sequence = itertools.count(20_000), itertools.count(1)
 
     @property
@@ -160,20 +186,27 @@ class Worker:
     async def connect(self, servicer) -> None:
         """Keep a session with one leader, whenever the node is reachable."""
         while True:
-            if self.is_reachable:
+            if self.is_reachable and self._clock.now() < self._next_session_at:
+                with contextlib.suppress(SwarmError):  # the leader is not ready, or has given the node up
+                    await servicer.Beat(pb.BeatRequest(boot_id=str(self.boots)), self)
+            elif self.is_reachable:
                 self._outbox = outbox = asyncio.Queue()
                 self._announced = description, data_addr = self._self_description()
                 hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.name, data_addr=data_addr)
                 hello.boot_id = str(self.boots)
                 hello.description.CopyFrom(to_proto(description))
-                hello.reports.extend(map(_report, self.processes.values()))
+                for process in self.processes.values():
+                    process.restart = None  # an exit that is reported is final
+                    hello.reports.append(_report(process))
                 self._send(hello=hello)
                 self.report_volumes()
                 if self.routes:
                     self._send(edge_status=edge_pb2.EdgeStatus(revision=0))
-                with contextlib.suppress(SwarmError):  # the leader ended the session
-                    await servicer.Session(_read(outbox), self)
-                self._outbox = None
+                try:
+                    with contextlib.suppress(SwarmError):  # the leader ended the session
+                        await servicer.Session(_read(outbox), self)
+                finally:
+                    self._outbox = None
             await self._clock.sleep(TICK_S)
 
     def _self_description(self) -> tuple[NodeDescription, str]:
@@ -198,15 +231,27 @@ class Worker:
     def repair_runtime(self) -> None:
         self.has_runtime, self._description = True, replace(self._description, program_faults=())
 
-    def disconnect(self, *, loses_power: bool) -> None:
-        if self._outbox is not None:
+    def set_memory(self, memory_bytes: int) -> None:
+        self._description = replace(self._description, resources=Resources(memory_bytes=memory_bytes))
+
+    def disconnect(self, *, loses_power: bool, closes_stream: bool = True) -> None:
+        """Cut the node off. Unless it `closes_stream`, the leader notices only that the heartbeats stop."""
+        if self._outbox is not None and closes_stream:
             self._outbox.put_nowait(None)
+        elif self._outbox is not None:
+            self._half_open = self._outbox
         self._outbox, self.is_reachable = None, False
         self.boots += loses_power
         self.firewall = None  # a new session must send the settings again
-        for process in self.processes.values():
-            if loses_power and not process.status.state.is_stopped:
+        for process in self.processes.values() if loses_power else ():
+            process.restart = None
+            if not process.status.state.is_stopped:
                 self._set_status(process, state=TaskState.FAILED, ready=False, error="the node restarted")
+
+    def lose_leader(self, search_s: float) -> None:
+        """Lose the session. Until the next one opens, only heartbeats reach the leader, through another manager."""
+        self.disconnect(loses_power=False)
+        self.is_reachable, self._next_session_at = True, self._clock.now() + search_s
 
     def check_reachable(self) -> None:
         if not self.is_reachable:
@@ -264,10 +309,40 @@ class Worker:
         now_s = self._clock.now()
         if self.returns_at is not None and now_s >= self.returns_at:
             self.returns_at, self.is_reachable = None, True
-        for process in self.processes.values():
-            if process.status.state is TaskState.RUNNING:
+        if self._half_open is not None and self.is_reachable:
+            self._half_open.put_nowait(None)
+            self._half_open = None
+        for process in list(self.processes.values()):
+            if process.is_running:
                 self._run(process, now_s)
                 self.advance_uses(process)
+            elif process.status.state is TaskState.PREPARING and process.prepared_at is not None:
+                self._follow(process, self._assignments[process.id])
+            elif process.restart is not None and now_s >= process.restart[0]:
+                self._restart_in_place(process)
+            self._forget_if_withdrawn(process)
+
+    def crash(self, process: Process) -> None:
+        self._exit(process, state=TaskState.FAILED, exit_code=1, error="exit code 1")
+
+    def _exit(self, process: Process, **fields) -> None:
+        """End a task's program. Without a session, plan its restart as a real node does."""
+        started_at, task = process.status.at, self._assignments[process.id]
+        self._set_status(process, ready=False, **fields)
+        mounts = process.version.task.container.mounts
+        is_shared = any(mount.driver_options.get("type") == "nfs" and not mount.read_only for mount in mounts)
+        if self.has_session or not task.HasField("restart") or process.stops_at is not None or is_shared:
+            return
+        policy = from_proto(task.restart, LocalRestartPolicy)
+        if plan := local_restart.plan_local_restart(process.id, policy, process.status, started_at):
+            process.restart = process.status.at + max(ACKNOWLEDGEMENT_WAIT_S, plan.delay_s), plan.history
+
+    def _restart_in_place(self, process: Process) -> None:
+        (_, history), process.restart = process.restart, None
+        if self.has_runtime:
+            ports = process.status.host_ports
+            process.status = TaskStatus(TaskState.RUNNING, self._clock.now(), host_ports=ports, local_restarts=history)
+            self._observer.revived(process)
 
     def advance_uses(self, process: Process) -> None:
         process.ticks += 1
@@ -281,13 +356,16 @@ class Worker:
         is_refused = self.fails_new_tasks or (process.version.name, process.image) in self.refused_versions
         fails_at_once = not status.ready and (process.image.endswith("-crash") or is_refused)
         fails_late = process.image.endswith("-latecrash") and uptime_s >= LATE_CRASH_S
-        if fails_late and zlib.crc32(process.image.encode()) % 2:  # half of these versions leak, and are evicted
+        if process.stops_at is not None:
+            if now_s >= process.stops_at:
+                self._set_status(process, state=TaskState.SHUTDOWN, exit_code=0)
+        elif fails_late and zlib.crc32(process.image.encode()) % 2:  # half of these versions leak, and are evicted
             eviction = {"exit_code": 137, "error": "out of memory: evicted", "reason": Reason.OUT_OF_MEMORY.value}
-            self._set_status(process, state=TaskState.FAILED, ready=False, **eviction)
+            self._exit(process, state=TaskState.FAILED, **eviction)
         elif fails_at_once or fails_late or process.has_corrupt_data:
-            self._set_status(process, state=TaskState.FAILED, ready=False, exit_code=1, error="exit code 1")
+            self.crash(process)
         elif command[:1] == ("sleep",) and uptime_s >= float(command[1]):
-            self._set_status(process, state=TaskState.COMPLETE, ready=False, exit_code=0)
+            self._exit(process, state=TaskState.COMPLETE, exit_code=0)
         elif not status.ready and uptime_s >= STARTUP_S:
             closed = tuple(port.target_port for port in status.host_ports if process.image.endswith("-deaf"))
             self._set_status(process, ready=True, ready_since=now_s, closed_ports=closed)
@@ -297,7 +375,7 @@ class Worker:
 
     async def write(self, message: pb.ManagerMessage) -> None:
         """Receive a message. The worker is its own session's gRPC context."""
-        kind = message.WhichOneof("message") if self.is_reachable else None
+        kind = message.WhichOneof("message") if self.has_session else None
         if kind == "assignments":
             self._assign(message.assignments)
         elif kind == "endpoints":
@@ -320,10 +398,11 @@ class Worker:
         for message in assignments.service_versions:
             self._versions[message.id] = from_proto(message, ServiceVersion)
         listed = {task.id for task in assignments.tasks}
-        for task_id in list(self.processes):
-            if task_id in assignments.removed_tasks or (assignments.complete and task_id not in listed):
-                self._stop(self.processes[task_id])
-                del self.processes[task_id]
+        for process in list(self.processes.values()):
+            if process.id in assignments.removed_tasks or (assignments.complete and process.id not in listed):
+                process.is_assigned = False
+                self._stop(process)
+                self._forget_if_withdrawn(process)
         for task in sorted(assignments.tasks, key=lambda task: -task.desired_state):  # a slot's old task stops first
             if task.id not in self.processes and not TaskState(task.state).is_stopped:
                 version = self._versions[version_id(task.service_id, task.spec_version)]
@@ -331,19 +410,33 @@ class Worker:
                 if task.state >= TaskState.STARTING:  # as a real worker, which never starts a task twice
                     self._set_status(self.processes[task.id], state=TaskState.FAILED, error="lost: no record of it")
             if process := self.processes.get(task.id):
-                if process.status.state < TaskState.READY and not TaskState(task.state).is_stopped:
-                    self._prepare(process, reports_image_volumes=task.reports_image_volumes)
-                process.desired, process.reason = TaskState(task.desired_state), task.desired_reason
-                if process.desired > TaskState.RUNNING:
-                    self._stop(process)
-                elif process.desired is TaskState.RUNNING and process.status.state is TaskState.READY:
-                    process.hostname = task.hostname or default_task_hostname(task.id)
-                    self._start(process, task.required_copies)
+                self._assignments[task.id] = task
+                self._follow(process, task)
+
+    def _follow(self, process: Process, task: pb.AssignedTask) -> None:
+        """Bring a task as close to its desired state as is possible now."""
+        if process.status.state < TaskState.READY and not TaskState(task.state).is_stopped:
+            self._prepare(process, reports_image_volumes=task.reports_image_volumes)
+        process.desired, process.reason = TaskState(task.desired_state), task.desired_reason
+        if process.desired > TaskState.RUNNING:
+            self._stop(process)
+        elif process.desired is TaskState.RUNNING and process.status.state is TaskState.READY:
+            process.hostname = task.hostname or default_task_hostname(task.id)
+            self._start(process, task.required_copies)
+
+    def _forget_if_withdrawn(self, process: Process) -> None:
+        if not process.is_assigned and process.status.state.is_stopped:
+            del self.processes[process.id], self._assignments[process.id]
 
     def _prepare(self, process: Process, *, reports_image_volumes: bool) -> None:
         version = process.version = self._versions[process.version.id]
         if not self.has_runtime:
             self._reject_for_runtime(process)
+            return
+        if self.pull_time_s and process.prepared_at is None:
+            process.prepared_at = self._clock.now() + self.pull_time_s
+            self._set_status(process, state=TaskState.PREPARING)
+        if process.prepared_at is not None and self._clock.now() < process.prepared_at:
             return
         if reports_image_volumes and (paths := unnamed_data_paths(version.task, declared_volumes(process.image))):
             self._set_status(process, state=TaskState.PREPARING, image_volumes=tuple(paths))
@@ -376,7 +469,10 @@ class Worker:
     def _stop(self, process: Process) -> None:
         if process.status.ready:
             self._observer.stopping(process)
-        if not process.status.state.is_stopped:
+        if process.is_running and "-slowstop" in process.image:
+            process.stops_at = process.stops_at or self._clock.now() + SLOW_STOP_S
+            self._set_status(process, ready=False)
+        elif not process.status.state.is_stopped:
             self._set_status(process, state=TaskState.SHUTDOWN, ready=False)
 
     def _set_status(self, process: Process, **fields) -> None:
