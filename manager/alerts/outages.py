@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.model.absence import awaits_confirmation
@@ -33,8 +33,14 @@ def services_on(view: StoreView, node: Node) -> list[Service]:
 
 
 def waits_of(view: StoreView, service: Service, now: float) -> list[TaskWait]:
-    """Return the tasks of a service that wait for a node that is down."""
-    tasks = view.find(TASKS, "service_id", service.id)
+    """Return the tasks of a service that wait for a node that is down.
+
+    A service with `at_most_one` also waits for the tasks of a removed service of the same name.
+    """
+    ids = {service.id}
+    if service.spec.at_most_one:
+        ids.update(version.service_id for version in view.all(SERVICE_VERSIONS) if version.name == service.name)
+    tasks = [task for service_id in sorted(ids) for task in view.find(TASKS, "service_id", service_id)]
     return find_waits(service, tasks, partial(view.get, NODES), now, partial(has_data_on_node, view))
 
 

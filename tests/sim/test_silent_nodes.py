@@ -139,3 +139,14 @@ async def test_a_renamed_service_never_runs_beside_its_only_copy(world: Shop) ->
     deploy = await app.deploy(scheduler("newer"), prune=True)
     assert deploy.result is DeployResult.FAILED and "confirm-off" in deploy.message
     assert app.numbers == {"new": 1}
+
+
+@scenario
+async def test_a_service_that_is_created_again_has_the_issue_of_its_earlier_copy(world: Shop) -> None:
+    await create_on_workers(world, "beat", at_most_one=True)
+    (home,), spec = wanted_nodes(world, "beat"), world.cluster.service("beat").spec
+    await cut(world, home)
+    await swarmpy(world, "service rm beat")
+    await world.create(spec, "beat")
+    issues = [issue for issue in await world.cluster.issues() if issue.name == "beat"]
+    assert [remedy.command for issue in issues for remedy in issue.remedies] == [("node", "confirm-off", home)]
