@@ -246,11 +246,13 @@ class ServiceContext:
         """Return whether to replace a task although its node is presumed to be only cut off."""
         if task.id not in self._needed:
             is_unproven = not task.is_endpoint or is_canary(self.service, task)
+            # An update's handover continues by its own rules, and must use up the parallelism.
+            is_being_updated = self.is_outdated(task) and not self.is_paused
             self._needed[task.id] = (
                 (task.place == self._first_slot_to_replace and self._is_replica(task))
                 or (is_unproven and is_update_open(self.service))  # the update would reach its deadline first
                 or self._are_requests_failing
-                or self._has_replacement(task)
+                or (self._has_replacement(task) and not is_being_updated)
             )
         return self._needed[task.id]
 

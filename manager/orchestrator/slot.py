@@ -301,8 +301,21 @@ def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether a handover still has a purpose. While an update is paused, the head may be just as outdated."""
     if context.disposition(task) is not NodeEffectOnTask.STAYS:
         return True
+    if _predates_return(context, task, head):
+        return False
     is_same = head.spec_version == task.spec_version and not context.is_moving(task)
     return context.is_outdated(task) and not (is_same and context.fits_placement(task.node_id))
+
+
+def _predates_return(context: ServiceContext, task: Task, head: Task) -> bool:
+    """Return whether an unprepared successor may have been created because the task's node was down.
+
+    All of that node's tasks got one at once. An update has to take them again in turn, or it would stop them together.
+    """
+    node = context.node(task.node_id)
+    if node is None or context.is_on_down_node(task) or head.state >= TaskState.READY or head.restarts:
+        return False
+    return head.created_at < node.updated_at <= context.now
 
 
 def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task | None = None) -> bool:

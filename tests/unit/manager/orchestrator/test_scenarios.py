@@ -113,7 +113,9 @@ class Story:
         spec = msgspec.structs.replace(row.spec, availability=availability)
         if labels:
             spec = msgspec.structs.replace(spec, labels=dict(label.split("=") for label in labels))
-        self.planning.tables.put(NODES, msgspec.structs.replace(row, state=state, spec=spec, absence=absence))
+        if state is not row.state:
+            row = msgspec.structs.replace(row, state=state, updated_at=self.planning.now)
+        self.planning.tables.put(NODES, msgspec.structs.replace(row, spec=spec, absence=absence))
 
     def do_requests(self, what: str) -> None:
         self.planning.is_failing_requests = what == "failing"
