@@ -211,7 +211,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     async def _handle_message(self, session: WorkerSession, message: pb.WorkerMessage) -> None:
         kind = message.WhichOneof("message")
         if kind == "heartbeat" and message.heartbeat.wants_ack:
-            session.acknowledge_heartbeat()
+            session.acknowledge_heartbeat(self._dispatcher.heartbeat_period_s)
         elif kind == "status":
             await self._queue_reports(session, message.status.sequence, message.status.reports)
         elif kind == "endpoints_applied":

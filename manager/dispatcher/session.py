@@ -87,7 +87,7 @@ class WorkerSession:
         self._drain_sent: tuple[int, tuple[str, ...]] | None = None
         self._acknowledged = 0
         self._ack_sent = 0
-        self._owes_heartbeat_ack = False
+        self._heartbeat_ack: pb.Heartbeat | None = None
         self._stats_period_s = self._stats_period_sent_s = 0.0
         self._sampling_sent = False
         self._subscriptions: deque[pb.LogSubscription] = deque()
@@ -130,8 +130,9 @@ class WorkerSession:
         self._acknowledged = max(self._acknowledged, sequence)
         self._wake.set()
 
-    def acknowledge_heartbeat(self) -> None:
-        self._owes_heartbeat_ack = True
+    def acknowledge_heartbeat(self, period_s: float) -> None:
+        """Acknowledge a heartbeat, with the period that a session would get now."""
+        self._heartbeat_ack = pb.Heartbeat(period_s=period_s)
         self._wake.set()
 
     def request_stats(self, period_s: float) -> None:
@@ -262,9 +263,9 @@ class WorkerSession:
 
         Consume the iterator without awaiting, so that all messages come from the same view.
         """
-        if self._owes_heartbeat_ack:
-            self._owes_heartbeat_ack = False
-            yield pb.ManagerMessage(heartbeat_ack=pb.Heartbeat())
+        if (ack := self._heartbeat_ack) is not None:
+            self._heartbeat_ack = None
+            yield pb.ManagerMessage(heartbeat_ack=ack)
         if self._acknowledged > self._ack_sent:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))

@@ -28,6 +28,8 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.rpc.status import TO_ANY_LEADER
 
 SILENT_AFTER_PERIODS: Final = 1.5
+_ROUND_TRIP_STEPS: Final = 10
+"""About how many iterations of the event loop it takes to send a heartbeat and to read its acknowledgement."""
 
 
 class BackupHeartbeats:
@@ -56,7 +58,9 @@ class BackupHeartbeats:
             self.on_ack()
             self._changed.set()
 
-    def on_ack(self) -> None:
+    def on_ack(self, period_s: float = 0.0) -> None:
+        """Note an acknowledgement. The leader names a longer period if the swarm has grown since the session began."""
+        self._period_s = period_s or self._period_s
         self._acknowledged_s = self._clock.monotonic()
 
     async def run(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
@@ -66,9 +70,19 @@ class BackupHeartbeats:
             if not self._expects_acks:
                 await self._changed.wait()
             elif (remaining_s := self._remaining_s()) > 0:
-                await wait_with_timeout(self._clock, remaining_s, self._changed.wait())
+                await self._wait_for_silence(remaining_s)
             else:
                 await self._send_while_silent(dial)
+
+    async def _wait_for_silence(self, duration_s: float) -> None:
+        """Wait, and allow more time if this process is busy: the acknowledgement may be waiting unread.
+
+        New connections would only add to its load.
+        """
+        due_s = self._clock.monotonic() + duration_s
+        await wait_with_timeout(self._clock, duration_s, self._changed.wait())
+        if (lag_s := self._clock.monotonic() - due_s) > 0:
+            await wait_with_timeout(self._clock, min(_ROUND_TRIP_STEPS * lag_s, self._period_s), self._changed.wait())
 
     def _remaining_s(self) -> float:
         return self._acknowledged_s + SILENT_AFTER_PERIODS * self._period_s - self._clock.monotonic()

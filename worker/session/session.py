@@ -437,7 +437,7 @@ class Session:
             case "drain":
                 self._runner.drain(message.drain.settled, message.drain.busy)
             case "heartbeat_ack":
-                self._backup.on_ack()
+                self._backup.on_ack(message.heartbeat_ack.period_s)
             case "status_ack":
                 self._runner.reports.acknowledge(message.status_ack.sequence)
             case "log_subscription":

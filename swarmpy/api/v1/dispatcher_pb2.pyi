@@ -492,15 +492,19 @@ class Heartbeat(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     WANTS_ACK_FIELD_NUMBER: _builtins.int
+    PERIOD_S_FIELD_NUMBER: _builtins.int
     wants_ack: _builtins.bool
+    period_s: _builtins.float
+    """in an acknowledgement: the period on which the node's timeout is based now"""
     def __init__(
         self,
         *,
         wants_ack: _builtins.bool = ...,
+        period_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["wants_ack", b"wants_ack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["period_s", b"period_s", "wants_ack", b"wants_ack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

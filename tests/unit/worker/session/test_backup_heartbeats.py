@@ -76,6 +76,13 @@ async def test_heartbeats_go_through_one_manager_until_the_session_works_again()
         assert (len(managers.received), managers.open_channels) == (4, 0)
 
 
+async def test_a_swarm_that_has_grown_allows_a_longer_silence():
+    async with open_session() as (backup, managers):
+        backup.on_ack(4.0)
+        await managers.clock.advance(7.0)
+        assert managers.received == [(6.0, "m2"), (6.0, "m3")]
+
+
 async def test_losing_that_manager_too_costs_one_heartbeat():
     async with open_session() as (_, managers):
         await managers.clock.advance(4.0)
