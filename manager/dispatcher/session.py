@@ -131,8 +131,8 @@ class WorkerSession:
         self._wake.set()
 
     def acknowledge_heartbeat(self, period_s: float) -> None:
-        """Acknowledge a heartbeat, with the period that a session would get now."""
-        self._heartbeat_ack = pb.Heartbeat(period_s=period_s)
+        """Acknowledge a heartbeat, given the period that a session would get now."""
+        self._heartbeat_ack = pb.Heartbeat(period_s=max(period_s, self.heartbeat_period_s))
         self._wake.set()
 
     def request_stats(self, period_s: float) -> None:
