@@ -9,7 +9,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Placement, ServiceMode
-from swarmpy.model.states import Availability, ModeKind, NodeRole, TaskState, VolumeAffinity
+from swarmpy.model.states import Availability, ModeKind, NodeRole, VolumeAffinity
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.model import ADMIN, DATABASE, DEPLOYER, OPERATOR, QUORUM, WEB
@@ -134,25 +134,3 @@ async def test_a_command_is_refused_while_its_data_is_moving_or_out_of_reach(wor
     await world.set_availability(world.other, Availability.PAUSE)
     with pytest.raises(SwarmError, match=f"node {world.other}, which has the data of shop_db, takes no tasks"):
         await run(world, DATABASE)
-
-
-@scenario
-async def test_a_cut_does_not_stop_a_member_whose_update_waits_for_another(world: World) -> None:
-    cluster, old = world.cluster, world.cluster.service(QUORUM)
-    members = cluster.serving(QUORUM)
-    _, first, second = nodes = [cluster.workers[member.node] for member in members]
-    for worker in nodes:
-        worker.disconnect(loses_power=False)
-    await cluster.wait(40)
-    task = replace(old.spec.task, container=replace(old.spec.task.container, image=shop.image(1)))
-    spec = to_proto(replace(old.spec, task=task))
-    await cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
-    await cluster.wait(5)
-    first.is_reachable = second.is_reachable = True
-    await cluster.wait(10)
-    assert {task.node_id for task in world.tasks_of(QUORUM) if task.state is TaskState.READY} >= {second.name}
-    second.disconnect(loses_power=False)
-    await cluster.wait(60)
-    second.is_reachable = True
-    await cluster.wait(10)
-    assert cluster.serving(QUORUM) == members[1:]

@@ -18,12 +18,12 @@ QUICK: Final = {
     "Secrets": ("test_secrets.py",),
     "Data": ("test_data_questions.py", "test_missing_data.py"),
     "Servers": ("test_firewall.py", "test_mesh_capture.py"),
+    "Outages": ("test_local_restarts.py", "test_self_healing.py", "test_unreachable_node.py"),
     "Monitoring": ("test_alerts.py", "test_kept_logs.py"),
     "Teams": ("test_audit.py",),
     "Adoption": ("test_adopt_compose.py",),
     "Autoscaling": ("test_autoscaling.py",),
     "Docker's CLI": ("test_mounts.py",),
-    "Failover": ("test_self_healing.py", "test_unreachable_node.py"),
     "Networks": ("test_container_networks.py", "test_service_discovery.py"),
 }
 """The end-to-end modules of `make test`, by capability. Each row of the README's "What it does" has an entry."""

@@ -172,6 +172,19 @@ async def test_a_member_is_not_stopped_if_another_is_lost_while_its_successor_is
         assert versions(swarm) == {1: 2, 2: 2, 3: 2}
 
 
+async def test_a_cut_does_not_stop_a_member_whose_prepared_successor_waits_for_another():
+    async with three_members() as swarm:
+        script(swarm, TaskBehavior.PREPARING, lambda task: task.spec_version == 2)
+        await swarm.deploy(members("db:2"))
+        await swarm.set_node("c", state=NodeState.DOWN)
+        swarm.workers.script = lambda task: TaskBehavior.SERVE
+        await swarm.settle()
+        assert [task.node_id for task in swarm.tasks("db") if task.state is TaskState.READY] == ["a"]
+        await swarm.set_node("a", state=NodeState.DOWN)
+        await swarm.set_node("a", **BACK)
+        assert versions(swarm) == {1: 1, 2: 1}
+
+
 @pytest.mark.parametrize("away", AWAY)
 async def test_a_drain_waits_for_a_member_that_is_away(away):
     async with three_members() as swarm:

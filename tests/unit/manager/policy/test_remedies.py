@@ -22,6 +22,7 @@ from tests.support.store import put, running_store
 NODE = Node(id="n1", spec=NodeSpec(name="node1"))
 SAMPLES = {
     "Node": [NODE],
+    "Iterable[Node]": [[NODE]],
     "str": ["db"],
     "bool": [False, True],
     "Iterable[str]": [["data"], ["data", "wal"]],
