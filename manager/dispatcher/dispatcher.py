@@ -331,7 +331,7 @@ class Dispatcher:
         self._returns = ReturnTracker()
         self._orphans.resync(view)
         live = [node for node in view.all(NODES) if node.state is not NodeState.DOWN]
-        self.reconnects.expect(node.id for node in live)
+        self.reconnects.expect(node.id for node in (*live, *filter(_is_presumed_cut_off, view.all(NODES))))
         self._heartbeats = resume_heartbeats(view, live, self._clock.monotonic())
         for node in live:
             if node.may_serve_clients:
@@ -452,7 +452,10 @@ class Dispatcher:
         elif change.after.state is NodeState.DOWN and change.id not in self._sessions:
             # If it has a session, the node and its data plane have already come back.
             self.remove_from_watermark(change.id)
-            self.reconnects.forget(change.id)
+            if _is_presumed_cut_off(change.after):
+                self.reconnects.expect_return(change.id)
+            else:
+                self.reconnects.forget(change.id)
         elif change.after.is_off_mesh:
             self.remove_from_watermark(change.id)
 
@@ -601,6 +604,10 @@ class Dispatcher:
                 )
 
         await self._store.update(write)
+
+
+def _is_presumed_cut_off(node: Node) -> bool:
+    return node.absence is not None and node.absence.cause is AbsenceCause.NETWORK
 
 
 def _manager_addr(node: Node | None) -> str:

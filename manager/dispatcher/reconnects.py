@@ -1,4 +1,4 @@
-"""Pauses the control loops of a new leader while the nodes of a large cluster reconnect.
+"""Pauses the control loops while the nodes of a large cluster reconnect, to a new leader or after a partition.
 
 gRPC accepts one new call per event loop iteration. If the control loops make iterations slow, thousands of nodes time
 out and repeat their TLS handshakes, and most never get a session.
@@ -20,7 +20,7 @@ _POLL_INTERVAL_S: Final = 0.1
 
 
 class ReconnectTracker:
-    """Tracks the nodes that were up when this manager became leader and have not reconnected yet."""
+    """Tracks the nodes that have yet to reconnect: they were up when this manager became leader, or are cut off."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -29,6 +29,10 @@ class ReconnectTracker:
 
     def expect(self, node_ids: Iterable[str]) -> None:
         self._missing = set(node_ids)
+
+    def expect_return(self, node_id: str) -> None:
+        """Wait for a node that is DOWN, because it will probably return together with many others."""
+        self._missing.add(node_id)
 
     def record_connect(self, node_id: str) -> None:
         """Record that a node has connected.

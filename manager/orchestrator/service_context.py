@@ -35,6 +35,8 @@ from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
 """How often a service is checked for whether it needs the replicas on nodes that are presumed to be cut off."""
+_POLLED_TASKS_PER_S: Final = 500
+"""Limits that rate for a large service, since each check plans all its waiting slots."""
 
 
 class NodeEffectOnTask(enum.Enum):
@@ -227,8 +229,12 @@ class ServiceContext:
         at = math.inf
         for ruling in (self.ruling(task) for task in tasks if task.occupies_node):
             is_polled = ruling.fate is TaskFate.AWAITS_NETWORK
-            at = min(at, ruling.until, self.now + _NEED_POLL_INTERVAL_S if is_polled else math.inf)
+            at = min(at, ruling.until, self.now + self._need_poll_interval_s if is_polled else math.inf)
         return at if at < math.inf else None
+
+    @cached_property
+    def _need_poll_interval_s(self) -> float:
+        return max(_NEED_POLL_INTERVAL_S, sum(1 for _ in self.tasks()) / _POLLED_TASKS_PER_S)
 
     def _slot_data(self, task: Task) -> SlotData:
         """Return whether the successor of a task would need the data on the task's node."""

@@ -8,7 +8,9 @@ Giving up a dead connection and finding another path takes longer than the leade
     7 s    TCP gives up the session; a follower names the leader, and the node tries to connect to it
     12 s   that has timed out, so a follower relays the session, and these heartbeats stop
 
-They also reach a new leader within a period, however long the session's backoff has grown.
+They also reach a new leader within a period, however long the session's backoff has grown. With a longer period, as in
+a large swarm, a new leader waits long enough for the session. They then end once the node must have been marked down,
+so that thousands of returning nodes do not connect to every manager.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.rpc.status import TO_ANY_LEADER
 
 SILENT_AFTER_PERIODS: Final = 1.5
+DOWN_AFTER_PERIODS: Final = 15
+"""The timeout for nodes that fall silent together."""
 _ROUND_TRIP_STEPS: Final = 10
 """About how many iterations of the event loop it takes to send a heartbeat and to read its acknowledgement."""
 
@@ -60,6 +64,8 @@ class BackupHeartbeats:
 
     def on_ack(self, period_s: float = 0.0) -> None:
         """Note an acknowledgement. The leader names a longer period if the swarm has grown since the session began."""
+        if self._has_given_up():
+            self._changed.set()
         self._period_s = period_s or self._period_s
         self._acknowledged_s = self._clock.monotonic()
 
@@ -67,7 +73,7 @@ class BackupHeartbeats:
         """Send heartbeats whenever they are needed, until cancelled."""
         while True:
             self._changed.clear()
-            if not self._expects_acks:
+            if not self._expects_acks or self._has_given_up():
                 await self._changed.wait()
             elif (remaining_s := self._remaining_s()) > 0:
                 await self._wait_for_silence(remaining_s)
@@ -84,6 +90,10 @@ class BackupHeartbeats:
         if (lag_s := self._clock.monotonic() - due_s) > 0:
             await wait_with_timeout(self._clock, min(_ROUND_TRIP_STEPS * lag_s, self._period_s), self._changed.wait())
 
+    def _has_given_up(self) -> bool:
+        silent_s = self._clock.monotonic() - self._acknowledged_s
+        return self._period_s > ClusterSpec().heartbeat_period_s and silent_s > DOWN_AFTER_PERIODS * self._period_s
+
     def _remaining_s(self) -> float:
         return self._acknowledged_s + SILENT_AFTER_PERIODS * self._period_s - self._clock.monotonic()
 
@@ -92,7 +102,7 @@ class BackupHeartbeats:
         channels: dict[str, grpc.aio.Channel] = {}
         working: list[str] = []
         async with AsyncExitStack() as stack:
-            while self._remaining_s() <= 0 and not self._changed.is_set():
+            while self._remaining_s() <= 0 and not self._changed.is_set() and not self._has_given_up():
                 async with asyncio.TaskGroup() as group:
                     group.create_task(wait_with_timeout(self._clock, self._period_s, self._changed.wait()))
                     sends = {}

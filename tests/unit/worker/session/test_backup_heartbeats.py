@@ -83,6 +83,16 @@ async def test_a_swarm_that_has_grown_allows_a_longer_silence():
         assert managers.received == [(6.0, "m2"), (6.0, "m3")]
 
 
+async def test_in_a_large_swarm_they_end_after_the_longest_timeout_until_the_next_acknowledgement():
+    async with open_session() as (backup, managers):
+        backup.on_ack(4.0)
+        await managers.clock.advance(300.0)
+        assert (managers.received[-1], managers.open_channels) == ((58.0, "m2"), 0)
+        backup.on_ack(4.0)
+        await managers.clock.advance(7.0)
+        assert managers.received[-1] == (306.0, "m3")
+
+
 async def test_losing_that_manager_too_costs_one_heartbeat():
     async with open_session() as (_, managers):
         await managers.clock.advance(4.0)
