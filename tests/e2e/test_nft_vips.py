@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import random
+import select
 import socket
+import struct
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -16,6 +19,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.worker.network.nft.vip import Vip, VipPort
+from swarmpy.worker.network.nft.vip_waits import VipWaitTable
 from swarmpy.worker.network.nft.vips import VipTable
 from tests.support.netlab import ping, tcp_probe, tcp_server, udp_probe, udp_server
 from tests.support.nft_vips import CLIENT, VIP, VipLab, backend, vip
@@ -119,6 +123,82 @@ def test_service_without_backends_refuses_and_recovers(lab: VipLab) -> None:
         assert met == {str(number): 2 for number in numbers}
     lab.table.sync([])
     assert "vip-" not in lab.client.ruleset()
+
+
+def update(lab: VipLab, waits: VipWaitTable, *numbers: int, is_updating: bool = True) -> None:
+    changed = replace(vip(*numbers), updating_service="web" if is_updating else "")
+    waits.change([changed], (), lambda address: lab.table.vips.get(address, ()))
+    lab.table.change([changed])
+
+
+@contextlib.contextmanager
+def connecting(lab: VipLab) -> Iterator[socket.socket]:
+    """Yield a socket whose first SYN to the VIP has been neither accepted nor refused."""
+    with lab.client.socket() as sock:
+        sock.setblocking(False)
+        sock.connect_ex((VIP, 80))
+        assert select.select([], [sock], [], 0.1) == ([], [], [])
+        sock.settimeout(60)
+        yield sock
+
+
+def test_a_connection_waits_for_a_backend_and_then_for_its_listener(lab: VipLab) -> None:
+    waits = VipWaitTable(lab.socket, "proxy")
+    update(lab, waits, 0, is_updating=False)
+    update(lab, waits)
+    with connecting(lab) as without_backend:
+        update(lab, waits, 1)
+        with connecting(lab) as without_listener, tcp_server(lab.backends[1], backend(1), 80, "new"):
+            assert without_backend.recv(100) == without_listener.recv(100) == f"new {CLIENT}\n".encode()
+
+
+def test_a_waiting_connection_leaves_the_backend_that_refused_it(lab: VipLab) -> None:
+    waits = VipWaitTable(lab.socket, "proxy")
+    update(lab, waits, 0, is_updating=False)
+    update(lab, waits, 1)
+    with tcp_server(lab.backends[2], backend(2), 80, "rolled-back"), connecting(lab) as sock:
+        update(lab, waits, 2)
+        assert sock.recv(100).startswith(b"rolled-back ")
+
+
+def test_a_waiting_connection_is_refused_when_the_update_ends(lab: VipLab) -> None:
+    waits = VipWaitTable(lab.socket, "proxy")
+    update(lab, waits)
+    with connecting(lab) as sock:
+        update(lab, waits, is_updating=False)
+        with pytest.raises(ConnectionRefusedError):
+            sock.recv(1)
+    assert "waits" not in lab.client.ruleset()
+
+
+def test_the_kernel_ends_a_wait_and_it_can_be_renewed(lab: VipLab) -> None:
+    waits = VipWaitTable(lab.socket, "proxy", timeout_s=0.2)
+    update(lab, waits, 0, 1, is_updating=False)
+    for remaining in ((1,), ()):
+        update(lab, waits, *remaining)
+        with lab.client.socket() as sock:
+            sock.settimeout(60)
+            with pytest.raises(ConnectionRefusedError):
+                sock.connect((VIP, 80))
+
+
+def test_a_wait_hides_no_other_error(lab: VipLab) -> None:
+    waits = VipWaitTable(lab.socket, "proxy")
+    lab.table.sync([vip(0), vip(address="10.0.1.3")])
+    with lab.backends[0].socket() as listener, lab.client.socket() as opened:
+        listener.bind((backend(0), 80))
+        listener.listen()
+        opened.connect((VIP, 80))
+        update(lab, waits)
+        with listener.accept()[0] as accepted:
+            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        with pytest.raises(ConnectionResetError):
+            opened.recv(1)
+    for address in ("10.0.1.3", backend(1)):
+        with pytest.raises(ConnectionRefusedError):
+            tcp_probe(lab.client, address, 80)
+    with lab.client.socket(socket.SOCK_DGRAM) as sock, pytest.raises(PermissionError):
+        sock.sendto(b"hello", (VIP, 53))
 
 
 def test_ping_is_answered(lab: VipLab) -> None:

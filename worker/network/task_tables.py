@@ -18,6 +18,7 @@ from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.dns_redirect import redirect_dns
 from swarmpy.worker.network.nft.internal_only import allow_outbound, block_outbound
 from swarmpy.worker.network.nft.vip import WithdrawnBackends
+from swarmpy.worker.network.nft.vip_waits import VipWaitTable
 from swarmpy.worker.network.nft.vips import VipTable
 from swarmpy.worker.network.snapshot import VipUpdate
 from swarmpy.worker.network.wiring import DNS_PORT, TaskNetworkConfig
@@ -29,6 +30,7 @@ _log = structlog.get_logger()
 class _TaskVipTableState:
     sock: NetfilterSocket
     table: VipTable
+    waits: VipWaitTable
     conntrack: Conntrack
 
 
@@ -80,7 +82,8 @@ class TaskVipTableManager:
             sock.close()
             raise
         if wiring.links:
-            self._tasks[wiring.task_id] = _TaskVipTableState(sock, table, Conntrack(sock))
+            waits = VipWaitTable(sock, wiring.service_id)
+            self._tasks[wiring.task_id] = _TaskVipTableState(sock, table, waits, Conntrack(sock))
         else:
             sock.close()
 
@@ -142,7 +145,10 @@ class TaskVipTableManager:
 
 
 def _apply_update(task: _TaskVipTableState, update: VipUpdate) -> WithdrawnBackends:
-    if update.whole:
-        return task.table.sync(update.vips)
-    remove = [address for address in update.remove if address in task.table.vips]
+    current = task.table.vips.keys()
+    remove = current - {vip.address for vip in update.vips} if update.whole else current & update.remove
+    try:
+        task.waits.change(update.vips, remove, lambda address: task.table.vips.get(address, ()))
+    except SwarmError as error:  # the backends must change even so
+        _log.warning("vip_wait_update_failed", task=update.task_id, error=error.message)
     return task.table.change(update.vips, remove=remove)

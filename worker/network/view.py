@@ -276,7 +276,8 @@ class NetworkView:
                 chosen = [at for at in listening if at in default] or listening
                 ports.append(VipPort(port, tuple(weighted_cycle((at, reachable[at].canary_weight) for at in chosen))))
         cycle = weighted_cycle((at, backend.canary_weight) for at, backend in default.items())
-        return Vip(address, tuple(cycle), tuple(ports))
+        is_updating = self._table.services[service_id].is_updating
+        return Vip(address, tuple(cycle), tuple(ports), service_id if is_updating else "")
 
     def _addresses(self, backends: Iterable[Backend], network_id: str) -> dict[IPv4Address, Backend]:
         """Return backends by their address on a network. On a node-local network, include only this node's."""

@@ -53,6 +53,7 @@ class TaskNetworkConfig(Model, frozen=True):
         bridged: it is on the node's default bridge, whose containers reach each other over their egress links.
         ports: the ports on all node addresses that are forwarded to it.
         stack: the stack of its service, if any.
+        service_id: its service; empty in the records of releases up to 0.6.0.
     """
 
     task_id: str
@@ -67,6 +68,7 @@ class TaskNetworkConfig(Model, frozen=True):
     bridged: bool = False
     ports: tuple[NodePort, ...] = ()
     stack: str = ""
+    service_id: str = ""
 
     @property
     def networks(self) -> tuple[str, ...]:
@@ -134,6 +136,7 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
         nicknames=_link_aliases(assignment.version.task.networks),
         bridged=assignment.local and (not targets or network.BRIDGE in targets),
         stack="" if assignment.local else assignment.version.labels.get(STACK_LABEL, ""),
+        service_id="" if assignment.local else assignment.service_id,
     )
 
 

@@ -24,11 +24,14 @@ class VipPort:
 class Vip:
     """A service's virtual IP on a network, and the tasks that get new connections. With none,
     connections are refused. During a weighted canary, `backends` is a cycle in which tasks repeat.
+
+    `updating_service` is the service's ID while it is being updated, when connections wait instead (`vip_waits`).
     """
 
     address: IPv4Address
     backends: tuple[IPv4Address, ...]
     ports: tuple[VipPort, ...] = ()
+    updating_service: str = ""
 
     @cached_property
     def members(self) -> frozenset[IPv4Address]:

@@ -217,3 +217,11 @@ def test_task_on_an_unreachable_node_leaves_its_vip_at_once() -> None:
     view.apply(EndpointsUpdate(revision=6, removed_backends=("t1",)))
     assert view.vips(["front"]) == (Vip(VIP, (IPv4Address("10.0.1.12"),)),)
     assert not view.avoided_addresses()
+
+
+def test_a_vip_names_its_service_during_an_update() -> None:
+    view = seen(first())
+    view.pop_changes()
+    view.apply(EndpointsUpdate(revision=6, services=(msgspec.structs.replace(web(), is_updating=True),)))
+    assert [vip.updating_service for vip in view.vips(["front"])] == ["web"]
+    assert dict(view.pop_changes().vips) == {"front": {VIP}}

@@ -1,0 +1,131 @@
+"""The nftables table that makes a task's new TCP connections to a VIP wait while its service is being updated.
+
+A connection is refused with a reset: by the chain `refuse` while the VIP has no backends, and then by the new task
+until its program listens. This table drops those resets, so the client repeats its SYN as if it had been lost:
+
+    0.0 s  SYN, no backends          the reset is dropped
+    1.0 s  SYN to the new task       the reset is dropped, after it has ended the conntrack entry
+    2.0 s  SYN to the new task       connected
+
+No attempt leaves a conntrack entry, so each picks a backend again. The table exists only during an update, and its
+elements expire in the kernel, so a wait ends even without the worker or the managers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from collections.abc import Set as AbstractSet
+from ipaddress import IPv4Address
+from typing import Final
+
+from swarmpy.errors import SwarmError
+from swarmpy.model.endpoints import WAKE_TIMEOUT_S
+from swarmpy.worker.machine.netfilter.batch import (
+    NetfilterHook,
+    NftBaseChain,
+    NftBatch,
+    NftSet,
+    NftSetElement,
+    NftSetField,
+)
+from swarmpy.worker.machine.netfilter.expressions import (
+    DROP,
+    CompareRegister,
+    LoadPacketBytes,
+    NftSetLookup,
+    PacketHeaderLayer,
+)
+from swarmpy.worker.machine.netfilter.matches import TCP, protocol, source
+from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.network.nft.vip import Vip
+
+TABLE: Final = "swarmpy-waits"
+VIPS: Final = "vips"
+_INPUT: Final = "input"
+_AFTER_NAT: Final = 110
+"""The chain's priority. NAT restores the VIP as the source of a backend's packets at 100."""
+_RST_ACK: Final = 0x14
+_IS_REFUSAL: Final = (
+    *protocol(TCP),
+    LoadPacketBytes(PacketHeaderLayer.TRANSPORT, 13, 1),
+    CompareRegister(bytes((_RST_ACK,))),
+    LoadPacketBytes(PacketHeaderLayer.TRANSPORT, 4, 4),
+    CompareRegister(bytes(4)),
+)
+"""Matches the reset that responds to a SYN. Unlike that of an open connection, it has the sequence number 0."""
+
+
+class VipWaitTable:
+    """The table `swarmpy-waits` in one task's namespace.
+
+    A VIP's wait starts when its service is being updated and has no backends, and again whenever a backend from before
+    the update leaves. A new task that keeps crashing therefore does not extend it. It ends with the update, or after
+    `timeout_s`.
+
+    Args:
+        sock: a netfilter socket in the task's namespace.
+        service_id: the task's own service, for which it never waits: it may be the replacement itself.
+    """
+
+    def __init__(self, sock: Netfilter, service_id: str, *, timeout_s: float = WAKE_TIMEOUT_S) -> None:
+        self._sock = sock
+        self._service_id = service_id
+        self._timeout_s = timeout_s
+        self._old_backends: dict[IPv4Address, frozenset[IPv4Address]] = {}  # by VIP, for those being updated
+        self._waiting: frozenset[IPv4Address] = frozenset()  # their elements may have expired
+
+    def change(
+        self,
+        vips: Iterable[Vip],
+        remove: Iterable[IPv4Address],
+        current_backends: Callable[[IPv4Address], Collection[IPv4Address]],
+    ) -> None:
+        """Start and end waits. Call this before the VIPs change, so that no connection is refused in between.
+
+        Raises:
+            SwarmError: the kernel rejects the change. The next wait re-creates the table.
+        """
+        started, ended = set(), set(remove)
+        for vip in vips:
+            if vip.updating_service in ("", self._service_id):
+                ended.add(vip.address)
+                continue
+            is_new = vip.address not in self._old_backends
+            old = frozenset(current_backends(vip.address)) if is_new else self._old_backends[vip.address]
+            if not old <= vip.members or (is_new and not vip.backends):
+                started.add(vip.address)
+            self._old_backends[vip.address] = old & vip.members
+        for address in ended & self._old_backends.keys():
+            del self._old_backends[address]
+        if started or not ended.isdisjoint(self._waiting):
+            self._commit(started, ended & self._waiting)
+
+    def _commit(self, started: AbstractSet[IPv4Address], ended: AbstractSet[IPv4Address]) -> None:
+        before, self._waiting = self._waiting, (self._waiting | started) - ended
+        batch = NftBatch()
+        if not before or not self._waiting:
+            batch.add_table(TABLE)  # so that the delete cannot fail
+            batch.delete_table(TABLE)
+        if self._waiting:
+            if not before:
+                self._add_layout(batch)
+            # Only a new element gets a full timeout, and only an existing one can be deleted.
+            if stale := _elements(before & (started | ended)):
+                batch.add_elements(TABLE, VIPS, stale)
+                batch.delete_elements(TABLE, VIPS, stale)
+            batch.add_elements(TABLE, VIPS, _elements(started))
+        try:
+            self._sock.commit(batch)
+        except SwarmError:
+            self._waiting = frozenset()
+            raise
+
+    def _add_layout(self, batch: NftBatch) -> None:
+        batch.add_table(TABLE)
+        batch.add_set(TABLE, NftSet(VIPS, (NftSetField.ADDRESS,), lasting_ms=round(self._timeout_s * 1000)))
+        batch.add_chain(TABLE, _INPUT, NftBaseChain("filter", NetfilterHook.INPUT, _AFTER_NAT))
+        batch.add_rule(TABLE, _INPUT, *_IS_REFUSAL, source(), NftSetLookup(VIPS), DROP)
+
+
+def _elements(addresses: Iterable[IPv4Address]) -> list[NftSetElement]:
+    return [NftSetElement(address.packed) for address in addresses]
