@@ -12,10 +12,10 @@ from pathlib import Path
 
 from scripts.apps.adoptions import AdoptionSuite
 from scripts.apps.comparison import SIDES, Comparison, require_machine
-from scripts.apps.deploy_cases import CASES
+from scripts.apps.deploy_cases import CASES, select_cases
 from scripts.apps.deploys import DeploySuite
 from scripts.apps.events import EVENTS, FIRST_DEPLOY
-from scripts.apps.projects import PROJECTS
+from scripts.apps.projects import DEPLOY_PROJECTS, PROJECTS
 from scripts.apps.updates import UpdateSuite
 from scripts.cluster import ROOT
 from scripts.cluster.release import export_sources
@@ -52,8 +52,7 @@ def _select(args: argparse.Namespace, output: Path) -> AdoptionSuite | Compariso
     if args.part == "updates":
         return UpdateSuite(output)
     if args.part == "deploys":
-        cases = [case for case in CASES if case.name in args.cases or case.project in args.projects]
-        return DeploySuite(output, cases if args.cases or args.projects else CASES)
+        return DeploySuite(output, select_cases(args.projects, args.cases))
     projects = [one for one in PROJECTS if one.name in args.projects or not (args.projects or args.keep)]
     if args.part == "adopt":
         return AdoptionSuite(output, projects, has_trials=not args.projects)
@@ -62,14 +61,14 @@ def _select(args: argparse.Namespace, output: Path) -> AdoptionSuite | Compariso
 
 
 def _parse_args() -> argparse.Namespace:
-    projects = {project.name: project.summary for project in PROJECTS}
+    projects = {project.name: project.summary for project in DEPLOY_PROJECTS}
     events = {event.name: event.summary for event in (FIRST_DEPLOY, *EVENTS)}
     cases = {case.name: case.kind.value for case in CASES}
     parser = argparse.ArgumentParser(
         prog="python -m scripts.apps",
         description="Take Compose projects of real programs through the same events under Docker Compose and swarmpy.",
         epilog="\n".join(
-            f"{title}:\n" + "".join(f"  {name:30}{summary}\n" for name, summary in listed.items())
+            f"{title}:\n" + "".join(f"  {name:34}{summary}\n" for name, summary in listed.items())
             for title, listed in (("projects", projects), ("events, in their order", events), ("cases", cases))
         ),
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -107,10 +106,10 @@ def _parse_args() -> argparse.Namespace:
     if args.part == "deploys":
         if args.events or args.sides or args.keep:
             parser.error("--events, --sides and --keep belong to the comparison; omit them, or omit --part")
-        if caseless := set(args.projects) - {case.project for case in CASES}:
-            parser.error(f"the project {min(caseless)!r} has no cases; --help lists them")
     elif args.cases:
         parser.error("--cases needs --part deploys")
+    elif others := set(args.projects) - {project.name for project in PROJECTS}:
+        parser.error(f"the project {min(others)!r} needs --part deploys")
     return args
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from scripts.apps.projects import DEPLOY_PROJECTS
 
 _COMPOSE_FILE: Final = "compose.yaml"
 
@@ -16,6 +18,8 @@ class Kind(enum.Enum):
 
     MISTAKE = "mistake"
     """The command fails, and the old version serves its data again without another one."""
+    BLIND = "mistake, blind"
+    """A mistake that was chosen without knowing the rules. It is only listed if it exits with 0 and stops nothing."""
     IMAGE_ON_DATA = "image on data"
     """A mistake in a ready-made image that starts on data. It may stay down until the old files are deployed."""
     CERTAIN = "certain failure"
@@ -26,9 +30,20 @@ class Kind(enum.Enum):
     """Nothing is rolled back, and no request on the route fails."""
     DATABASE = "good, database"
     """A good deploy that restarts the database, without which the application itself responds with errors."""
+    AWKWARD = "good, awkward"
+    """A good deploy that resembles a mistake. Nothing is rolled back, but requests may fail."""
+    SLOW_LISTENER = "good, slow listener"
+    """A good deploy of a program that listens after 32 s, and must be served within 35 s of its start."""
+    FIRST_DEPLOY = "first deploy"
+    """The project's first deploy, which prints no needless warning and no long message."""
 
     @property
     def is_good(self) -> bool:
+        return self.is_kept or self in (Kind.AWKWARD, Kind.SLOW_LISTENER, Kind.FIRST_DEPLOY)
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether the project's later cases start from this one's files."""
         return self in (Kind.GOOD, Kind.DATABASE)
 
 
@@ -41,13 +56,25 @@ class Edit:
 
 @dataclass(frozen=True)
 class Case:
-    """A deploy. `release` is the release of the code that the project then serves, if that changes."""
+    """A deploy.
+
+    Args:
+        release: the release of the code that the project then serves, if that changes.
+        before: edits with which a new stack is deployed first. They are taken back with the case.
+        prune: whether to deploy with `--prune`.
+        compared_with: an earlier change of the project. The route must be down no longer than it was then.
+        needed_warnings: for a first deploy, a phrase from each warning on which the user should act.
+    """
 
     project: str
     change: str
     kind: Kind
     edits: Sequence[Edit]
     release: int = 0
+    before: Sequence[Edit] = ()
+    prune: bool = False
+    compared_with: str = ""
+    needed_warnings: Sequence[str] = ()
 
     @property
     def name(self) -> str:
@@ -80,6 +107,12 @@ def apply_edits(directory: Path, edits: Iterable[Edit]) -> dict[Path, str]:
     return originals
 
 
+def select_cases(projects: Collection[str], names: Collection[str]) -> list[Case]:
+    """Return these projects' cases, the named ones and those that they are compared with; by default, all."""
+    references = {f"{case.project}/{case.compared_with}" for case in CASES if case.name in names}
+    return [case for case in CASES if case.project in projects or case.name in {*names, *references}] or [*CASES]
+
+
 def _add(service: str, setting: str) -> Edit:
     return Edit(f"\n  {service}:\n", f"\n  {service}:\n    {setting}\n")
 
@@ -101,6 +134,18 @@ _CHECK_HOSTS: Final = Edit(
 )
 """Django applies ALLOWED_HOSTS only if something asks for the host, as this middleware of a new project does."""
 _PROMETHEUS: Final = "prometheus/prometheus.yml"
+_CRASH: Final = Edit("exec gunicorn", "exec gunicron")
+_RENAME: Final = Edit("\n  app:\n", "\n  web:\n")
+_NEW_BACKEND_PORT: Final = Edit("--bind=:5000", "--bind=:5001")
+_METRICS_PORT: Final = Edit("--timeout", "--bind=:9100 --timeout")
+_NO_METRICS_PORT: Final = Edit(" --bind=:9100", "")
+_PROXY_SETTING: Final = Edit("listen 80;", "listen 80;\n    client_max_body_size 10m;", "nginx.conf")
+_BROKEN_BACKEND: Final = (
+    Edit("services:\n", "services:\n  reports:\n    image: debian\n    init: true\n    command: sleep infinity\n"),
+    Edit('- "8008:80"', '- "8008:80"\n      - "8009:81"'),
+    Edit("server {", "server { listen 81; location / { proxy_pass http://reports:5000; } }\nserver {", "nginx.conf"),
+)
+_NEEDED_WARNINGS: Final[Mapping[str, Sequence[str]]] = {}
 
 WEBSITES: Final[Mapping[str, Website]] = {
     "django": Website(
@@ -116,6 +161,7 @@ WEBSITES: Final[Mapping[str, Website]] = {
     "guestbook": Website(
         "app", 8000, "/notes", [_add("app", _GUNICORN), _add("app", "volumes: [notes:/data]"), *_SQLITE_VOLUME]
     ),
+    "proxied": Website("proxy", 80, "/notes"),
     "flask": Website(
         "app",
         8000,
@@ -129,7 +175,13 @@ WEBSITES: Final[Mapping[str, Website]] = {
 }
 
 CASES: Final = (
-    Case("guestbook", "first-crash", Kind.FIRST_VERSION, [Edit("exec gunicorn", "exec gunicron")]),
+    Case("guestbook", "first-crash", Kind.FIRST_VERSION, [_CRASH]),
+    *(
+        Case(
+            project.name, "first-deploy", Kind.FIRST_DEPLOY, (), needed_warnings=_NEEDED_WARNINGS.get(project.name, ())
+        )
+        for project in DEPLOY_PROJECTS
+    ),
     Case("flask", "steady-500", Kind.CERTAIN, [Edit("FROM notes", "FROM note", "app.py")]),
     Case("wiki", "wrong-port", Kind.CERTAIN, [Edit(":8000,tls", ":8080,tls")]),
     Case("django", "view", Kind.MISTAKE, [Edit("objects.all()", "object.all()", _URLS)]),
@@ -158,6 +210,82 @@ CASES: Final = (
     Case("node-red", "entrypoint", Kind.MISTAKE, [_add("node-red", "entrypoint: /usr/src/start.sh")]),
     Case("wiki", "database-path", Kind.MISTAKE, [Edit("/data/wiki.db", "/date/wiki.db")]),
     Case("flask", "syntax-error", Kind.MISTAKE, [Edit("def list_notes():", "def list_notes()", "app.py")]),
+    Case("proxied", "loopback", Kind.MISTAKE, [Edit("--bind=:5000", "--bind=127.0.0.1:5000")]),
+    Case("proxied", "port-on-one-side", Kind.MISTAKE, [_NEW_BACKEND_PORT]),
+    Case("proxied", "worker-exits-0", Kind.MISTAKE, [Edit("sleep infinity & wait", "echo cannot load the tasks")]),
+    Case("guestbook", "broken-update", Kind.MISTAKE, [_CRASH]),
+    Case("guestbook", "broken-rename", Kind.MISTAKE, [_CRASH, _RENAME], prune=True, compared_with="broken-update"),
+    # A model chose these ten from the projects and public bug reports, before it read the rules. Do not adapt them.
+    Case("flask", "loopback", Kind.BLIND, [Edit("--bind :8000", "--bind 127.0.0.1:8000")]),
+    Case("express", "redis-localhost", Kind.BLIND, [Edit("redis://redis", "redis://localhost")]),
+    Case("express", "hidden-modules", Kind.BLIND, [Edit("      - /app/node_modules\n", "")]),
+    Case(
+        "wordpress",
+        "rotated-password",
+        Kind.BLIND,
+        [Edit(f"{name}_PASSWORD: secret", f"{name}_PASSWORD: rotated") for name in ("WORDPRESS_DB", "MARIADB")],
+    ),
+    Case("django", "upstream-port", Kind.BLIND, [Edit("web:8000", "web:8080", "nginx.conf")]),
+    Case("celery", "daemon", Kind.BLIND, [Edit("--concurrency 1", "--concurrency 1 --detach")]),
+    Case("node-red", "memory-limit", Kind.BLIND, [_add("node-red", "mem_limit: 32m")]),
+    Case(
+        "prometheus",
+        "health-check-tool",
+        Kind.BLIND,
+        # Every image here has a wget, but not at this path.
+        [_add("prometheus", "healthcheck: {test: /usr/bin/wget -q localhost:9090/-/ready, interval: 10s, retries: 3}")],
+    ),
+    Case("wiki", "read-only-volume", Kind.BLIND, [Edit("pages:/data", "pages:/data:ro")]),
+    Case("mosquitto", "no-listener", Kind.BLIND, [Edit("listener 1883\n", "", "config/mosquitto.conf")]),
+    Case("proxied", "variable", Kind.GOOD, [_VARIABLE]),
+    Case(
+        "proxied",
+        "port-on-both-sides",
+        Kind.AWKWARD,
+        [_NEW_BACKEND_PORT, Edit("app:5000", "app:5001", "nginx.conf")],
+    ),
+    Case("proxied", "dropped-metrics-port", Kind.AWKWARD, [_NO_METRICS_PORT], before=[_METRICS_PORT]),
+    Case("proxied", "proxy-starts-first", Kind.AWKWARD, [_PROXY_SETTING, _before_start("sleep 20")]),
+    Case("proxied", "long-migration", Kind.AWKWARD, [_before_start("sleep 45")]),
+    Case(
+        "proxied",
+        "backend-stays-down",
+        Kind.AWKWARD,
+        [_PROXY_SETTING, _add("reports", "environment: [LOG_LEVEL=debug]")],
+        before=_BROKEN_BACKEND,
+    ),
+    Case(
+        "proxied",
+        "unix-socket",
+        Kind.AWKWARD,
+        [Edit("--bind=:5000", "--bind=unix:/sockets/app"), Edit("app:5000", "unix:/sockets/app", "nginx.conf")],
+        before=[
+            Edit("- notes:/data", "- notes:/data\n      - sockets:/sockets"),
+            Edit("default.conf:ro", "default.conf:ro\n      - sockets:/sockets"),
+            Edit("\n  notes:\n", "\n  notes:\n  sockets:\n"),
+        ],
+    ),
+    Case("guestbook", "rename", Kind.AWKWARD, [_RENAME], prune=True),
+    Case(
+        "guestbook",
+        "default-health-check",
+        Kind.SLOW_LISTENER,
+        # Gunicorn takes the rest of the 32 s.
+        [_before_start("sleep 31.5"), _add("app", "healthcheck: {test: curl -f localhost:8000/notes}")],
+    ),
+    Case(
+        "flask",
+        "port-and-route",
+        Kind.AWKWARD,
+        [Edit("--bind :8000", "--bind :8080"), Edit("8005:8000", "8005:8080"), Edit(":8000,tls", ":8080,tls")],
+    ),
+    Case(
+        "wiki",
+        "dropped-published-port",
+        Kind.AWKWARD,
+        [_NO_METRICS_PORT, Edit('\n      - "8017:9100"', "")],
+        before=[_METRICS_PORT, Edit('- "8007:8000"', '- "8007:8000"\n      - "8017:9100"')],
+    ),
     Case("django", "code", Kind.GOOD, [Edit("release 1", "release 2", _URLS)], release=2),
     Case(
         "django",
@@ -202,4 +330,4 @@ CASES: Final = (
     ),
     Case("guestbook", "very-slow-start", Kind.GOOD, [_before_start("sleep 100")]),
 )
-"""A project's cases run in this order. A mistake is then taken back, while a good change stays."""
+"""A project's cases run in this order. A case is then taken back, unless its kind `is_kept`."""

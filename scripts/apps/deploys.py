@@ -7,27 +7,32 @@ import contextlib
 import json
 import signal
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
 from scripts.apps.deploy_cases import CASES, WEBSITES, Case, Kind, apply_edits
-from scripts.apps.deploy_verdict import WAIT_LIMIT_S, Outcome, Request, find_problems, judge_deploys
+from scripts.apps.deploy_verdict import WAIT_LIMIT_S, Outcome, Request, describe_success, find_problems, judge_deploys
 from scripts.apps.deployment import Deployment
 from scripts.apps.engines import Container, running_swarmpy
 from scripts.apps.machines import new_site
-from scripts.apps.projects import PROJECTS
+from scripts.apps.projects import DEPLOY_PROJECTS
 from scripts.apps.shell import ExitError
 from scripts.apps.verdict import Verdict
 from scripts.bench.dockers import DockerError
 from scripts.cluster import ROOT
 from scripts.trial.deployment import CommandError
+from swarmpy.errors import SwarmError
+from swarmpy.worker.machine.listening_ports import tcp_listeners
+from swarmpy.worker.machine.namespace import open_in
 
 _MAX_FIRST_DEPLOYS: Final = 6
 _POLL_INTERVAL_S: Final = 2.0
 _REQUEST_INTERVAL_S: Final = 0.5
 _SETTLE_TIMEOUT_S: Final = 90.0
+_STEADY_S: Final = 5.0
 _FIRST_START_TIMEOUT_S: Final = 180.0
 _FAILURES: Final = (CommandError, DockerError)
 
@@ -61,7 +66,7 @@ class DeploySuite:
             async with running_swarmpy(site, self.sources) as engine:
                 stacks = {
                     _Stack(Deployment(project, engine)): cases
-                    for project in PROJECTS
+                    for project in DEPLOY_PROJECTS
                     if (cases := [case for case in self.cases if case.project == project.name])
                 }
                 for stack in stacks:
@@ -76,7 +81,7 @@ class DeploySuite:
                         group.create_task(self._run_cases(stack, cases))
 
     async def _prepare(self, stack: _Stack, first: Case, limit: asyncio.Semaphore) -> None:
-        if first.kind is not Kind.FIRST_VERSION:
+        if first.kind is not Kind.FIRST_VERSION and not first.before:
             async with limit:
                 with contextlib.suppress(*_FAILURES):  # the first case tries again, and reports the error
                     await stack.start_over()
@@ -89,8 +94,9 @@ class DeploySuite:
             except _FAILURES as error:
                 outcome.problems.append(str(error))
             self._outcomes[case.name] = outcome
-            problems = find_problems(case, outcome)
-            print(f"{case.name}: {outcome.command_s:.0f} s, {'; '.join(problems) or 'ok'}", flush=True)
+            problems = find_problems(case, self._outcomes)
+            result = "; ".join(problems) or describe_success(case, outcome)
+            print(f"{case.name}: {outcome.command_s:.0f} s, {result}", flush=True)
             if problems:
                 await stack.describe()
         with contextlib.suppress(CommandError):  # this only frees the CPU for the other projects
@@ -105,6 +111,7 @@ class _Stack:
         self._website = WEBSITES.get(app.project.name)
         self._host = f"{app.project.name}.test"
         self._exists = self._is_sound = False
+        self._first_deploy = (0.0, "")  # its duration and output
 
     async def check_out(self) -> None:
         await self._app.check_out()
@@ -122,56 +129,74 @@ class _Stack:
     async def start_over(self) -> None:
         """Deploy the present files as a new stack, and store a first key."""
         self._app.shell.note("=== a new stack")
+        self._is_sound = False
         await self.remove()
         release, self._app = self._app.release, Deployment(self._app.project, self._app.engine)
         self._app.release, self._exists = release, True
-        await self._app.engine.deploy(self._app.shell)
+        started_s = time.monotonic()
+        output = await self._app.engine.deploy(self._app.shell)
+        self._first_deploy = (time.monotonic() - started_s, output)
         await self._wait_until_served(_FIRST_START_TIMEOUT_S)
         self._is_sound = True
 
     async def run(self, case: Case, outcome: Outcome) -> None:
         """Deploy a case, and fill in `outcome`. Raises CommandError if the application does not serve in the end."""
-        if not self._is_sound and case.kind is not Kind.FIRST_VERSION:
-            await self.start_over()
-        self._app.shell.note(f"=== {case.name}")
-        self._exists, self._is_sound = True, False
-        before = await self._app.containers()
-        originals = apply_edits(self._app.shell.directory, case.edits)
-        if case.kind.is_good:
-            await self._run_good(case, outcome, before)
-        else:
-            try:
-                async with self._requesting(outcome):
-                    await self._deploy(outcome)
-            finally:
-                for path, text in originals.items():
-                    path.write_text(text)
-            if case.kind is Kind.FIRST_VERSION:
+        shell = self._app.shell
+        originals = apply_edits(shell.directory, case.before)
+        try:
+            if case.before or (not self._is_sound and case.kind is not Kind.FIRST_VERSION):
+                await self.start_over()
+            if case.kind is Kind.FIRST_DEPLOY:
+                outcome.status, (outcome.command_s, outcome.output) = 0, self._first_deploy
                 return
-            if case.kind is Kind.IMAGE_ON_DATA:
-                await self._app.engine.deploy(self._app.shell)
-            await self._observe(outcome)
-            # A deploy of the old files may resolve their tags again.
-            if case.kind is not Kind.IMAGE_ON_DATA and (changed := await self._changed_services(before)):
-                outcome.problems.append(f"the old version of {', '.join(changed)} is not what runs")
+            shell.note(f"=== {case.name}")
+            self._exists, self._is_sound = True, False
+            originals = apply_edits(shell.directory, case.edits) | originals
+            if case.kind.is_good:
+                await self._run_good(case, outcome)
+            else:
+                await self._run_mistake(case, outcome, originals)
+        finally:
+            if not case.kind.is_kept:
+                _restore(originals)
+        # The stack can be used again if it runs what the files now say.
+        matches_files = outcome.status == 0 if case.kind.is_kept else bool(outcome.status) and not case.kind.is_good
         self._is_sound = (
-            not outcome.problems and outcome.status is not None and case.kind.is_good != bool(outcome.status)
+            matches_files and not outcome.problems and not case.before and case.kind is not Kind.FIRST_VERSION
         )
 
-    async def _run_good(self, case: Case, outcome: Outcome, before: Sequence[Container]) -> None:
-        self._app.release = case.release or self._app.release
-        rollbacks = await self._rollbacks(before)
+    async def _run_mistake(self, case: Case, outcome: Outcome, originals: Mapping[Path, str]) -> None:
+        before = await self._app.containers()
+        listening = _listening(before)
         async with self._requesting(outcome):
-            await self._deploy(outcome)
-            await self._observe(outcome)
-        if {one.id for one in await self._app.containers()} <= {one.id for one in before}:
-            outcome.problems.append("no container was replaced")
-        outcome.problems += (f"{name} was rolled back" for name, _ in await self._rollbacks(before) - rollbacks)
+            await self._deploy(case, outcome)
+            if outcome.status == 0:
+                outcome.stopped = await self._find_stopped(before, listening)
+            elif case.kind is Kind.IMAGE_ON_DATA:
+                _restore(originals)
+                await self._app.engine.deploy(self._app.shell)
+                await self._observe(outcome)  # the versions may differ, since this deploy can resolve the tags again
+            elif case.kind is not Kind.FIRST_VERSION:
+                await self._observe(outcome)
+                if changed := await self._changed_services(before):
+                    outcome.problems.append(f"the old version of {', '.join(changed)} is not what runs")
 
-    async def _deploy(self, outcome: Outcome) -> None:
+    async def _run_good(self, case: Case, outcome: Outcome) -> None:
+        self._app.release = case.release or self._app.release
+        before, rollbacks = await self._app.containers(), await self._rollbacks()
+        async with self._requesting(outcome):
+            await self._deploy(case, outcome)
+            await self._observe(outcome)
+        after = await self._app.containers()
+        outcome.task_started_at = max((container.started_at for container in after), default=0.0)
+        if {container.id for container in after} <= {container.id for container in before}:
+            outcome.problems.append("no container was replaced")
+        outcome.problems += (f"{name} was rolled back" for name, _ in await self._rollbacks() - rollbacks)
+
+    async def _deploy(self, case: Case, outcome: Outcome) -> None:
         started_s = time.monotonic()
         try:
-            await self._app.engine.deploy(self._app.shell)
+            await self._app.engine.deploy(self._app.shell, prune=case.prune)
             outcome.status = 0
         except ExitError as error:
             outcome.status = error.status
@@ -194,9 +219,9 @@ class _Stack:
                     raise CommandError(f"it does not serve after {timeout_s:g} s: {error}") from error
             await asyncio.sleep(_POLL_INTERVAL_S)
 
-    async def _get_route(self) -> None:
+    async def _get_route(self, port: int = 80) -> None:
         if self._website is not None:
-            url = f"http://{self._app.engine.site.network.address(1)}{self._website.path}"
+            url = f"http://{self._app.engine.site.network.address(1)}:{port}{self._website.path}"
             command = ("curl", "-fsS", "--output", "/dev/null", "--header", f"Host: {self._host}", url)
             await self._app.shell.run(*command, quiet=True, timeout_s=WAIT_LIMIT_S + 30)
 
@@ -213,7 +238,7 @@ class _Stack:
                 except CommandError as error:
                     problem = str(error)
                     self._app.shell.note(f"a request on the route failed: {problem}")
-                outcome.requests.append(Request(time.monotonic() - started_s, problem))
+                outcome.requests.append(Request(time.monotonic() - started_s, problem, time.time()))
                 await asyncio.sleep(_REQUEST_INTERVAL_S)
 
         async with asyncio.TaskGroup() as group:
@@ -224,6 +249,21 @@ class _Stack:
                 outcome.problems.append(str(error))
             is_over.set()
 
+    async def _find_stopped(self, before: Sequence[Container], listening: set[str]) -> list[str]:
+        """Return what has worked before a deploy and does not now. `listening` has the services that listened."""
+        first = {container.id for container in await self._app.containers()}
+        await asyncio.sleep(_STEADY_S)
+        steady = [container for container in await self._app.containers() if container.id in first]
+        missing = {container.service for container in before} - {container.service for container in steady}
+        stopped = [f"{service} does not keep running" for service in sorted(missing)]
+        stopped += (f"{service} does not listen" for service in sorted(listening - missing - _listening(steady)))
+        for name, port in (("the route", 80), ("the published port", self._app.project.port)):
+            try:
+                await self._get_route(port)
+            except CommandError as error:
+                stopped.append(f"{name} fails: {error}")
+        return stopped
+
     async def _changed_services(self, before: Sequence[Container]) -> list[str]:
         """Return the services whose images and environment variables do not return to those of `before`."""
         deadline_s = time.monotonic() + _SETTLE_TIMEOUT_S
@@ -233,14 +273,30 @@ class _Stack:
                 return sorted({service for service, _, _ in changed})
             await asyncio.sleep(_POLL_INTERVAL_S)
 
-    async def _rollbacks(self, containers: Sequence[Container]) -> set[tuple[str, str]]:
-        """Return the name and the start time for each of these services whose last update is a rollback."""
-        names = sorted({f"{self._app.project.name}_{container.service}" for container in containers})
+    async def _rollbacks(self) -> set[tuple[str, str]]:
+        """Return the name and the start time for each running service whose last update is a rollback."""
+        names = sorted({f"{self._app.project.name}_{container.service}" for container in await self._app.containers()})
         services = json.loads(await self._app.shell.run("swarmpy", "service", "inspect", *names, quiet=True))
         statuses = {service["Spec"]["Name"]: service.get("UpdateStatus") or {} for service in services}
         return {
             (name, one["StartedAt"]) for name, one in statuses.items() if one.get("State", "").startswith("rollback")
         }
+
+
+def _restore(originals: Mapping[Path, str]) -> None:
+    for path, text in originals.items():
+        path.write_text(text)
+
+
+def _listening(containers: Sequence[Container]) -> set[str]:
+    """Return the services that have a TCP listener beyond loopback."""
+    services = set()
+    for container in containers:
+        with contextlib.suppress(SwarmError):  # it has just exited
+            listeners = open_in(Path(f"/proc/{container.pid}/ns/net"), tcp_listeners)
+            if not all(ip_address(listener.address).is_loopback for listener in listeners):
+                services.add(container.service)
+    return services
 
 
 def _versions(containers: Sequence[Container]) -> set[tuple[str, str, frozenset[str]]]:

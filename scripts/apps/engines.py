@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, replace
+from datetime import datetime
 from pathlib import Path
 from typing import Protocol
 
@@ -19,13 +20,14 @@ from swarmpy.model.spec import STACK_LABEL
 
 @dataclass(frozen=True)
 class Container:
-    """A running container. `service` is its name in the Compose file."""
+    """A running container. `service` is its name in the Compose file, and `started_at` a Unix time."""
 
     id: str
     service: str
     pid: int
     image_id: str
     environment: tuple[str, ...]
+    started_at: float
 
 
 class Engine(Protocol):
@@ -38,8 +40,8 @@ class Engine(Protocol):
     shells: Mapping[str, Shell]
     """A shell on each machine, including `laptop`."""
 
-    async def deploy(self, project: Shell, *, pull: str = "") -> None:
-        """Build and deploy. `pull` names a service whose tag the user has just pushed."""
+    async def deploy(self, project: Shell, *, pull: str = "", prune: bool = False) -> str:
+        """Build and deploy, and return the output. `pull` names a service whose tag the user has just pushed."""
 
     async def remove(self, project: Shell, *, volumes: bool = False) -> None: ...
 
@@ -69,10 +71,11 @@ class Compose:
         environ = {"DOCKER_HOST": f"unix://{daemon.socket}", "DOCKER_BUILDKIT": "0"}
         self.shells: Mapping[str, Shell] = {"laptop": site.shell(LAPTOP, environ)}
 
-    async def deploy(self, project: Shell, *, pull: str = "") -> None:
+    async def deploy(self, project: Shell, *, pull: str = "", prune: bool = False) -> str:
         if pull:
             await project.run("docker-compose", "pull", "--quiet", pull)
-        await project.run("docker-compose", "up", "--detach", "--build", "--quiet-pull")
+        options = ["--remove-orphans"] if prune else []
+        return await project.run("docker-compose", "up", "--detach", "--build", "--quiet-pull", *options)
 
     async def remove(self, project: Shell, *, volumes: bool = False) -> None:
         await project.run("docker-compose", "down", *(["--volumes"] if volumes else []))
@@ -107,9 +110,10 @@ class Swarmpy:
         self.site, self._servers = site, servers
         self.shells: Mapping[str, Shell] = {"laptop": laptop} | {one.name: servers.shell(one) for one in servers.nodes}
 
-    async def deploy(self, project: Shell, *, pull: str = "") -> None:
+    async def deploy(self, project: Shell, *, pull: str = "", prune: bool = False) -> str:
         builds = "build:" in (project.directory / "compose.yaml").read_text()
-        await project.run("swarmpy", "stack", "deploy", *(["--build"] if builds else []), project.directory.name)
+        options = (["--build"] if builds else []) + (["--prune"] if prune else [])
+        return await project.run("swarmpy", "stack", "deploy", *options, project.directory.name)
 
     async def remove(self, project: Shell, *, volumes: bool = False) -> None:
         await project.run(
@@ -171,5 +175,7 @@ async def _list_containers(socket: Path, project: str, project_label: str, servi
                 details = await api.call("GET", f"/containers/{row['Id']}/json")
                 service = row["Labels"][service_label].removeprefix(f"{project}_")
                 if pid := details["State"]["Pid"]:
-                    found.append(Container(row["Id"], service, pid, details["Image"], tuple(details["Config"]["Env"])))
+                    environment = tuple(details["Config"]["Env"])
+                    started_at = datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
+                    found.append(Container(row["Id"], service, pid, details["Image"], environment, started_at))
     return found

@@ -147,3 +147,13 @@ PROJECTS: Final = (
     Project("flask", "SQLite in the mounted source", 8005, _NOTES, Release("app", "python:3", "python:3.11")),
 )
 """The slowest come first, since only a few are deployed at a time."""
+DEPLOY_PROJECTS: Final = (
+    *PROJECTS,
+    Project(
+        "proxied",
+        "a backend without ports behind the stack's own nginx, and a worker without `restart`; only for --part deploys",
+        8008,
+        _NOTES,
+        Release("app", "python:3", "python:3.11"),
+    ),
+)

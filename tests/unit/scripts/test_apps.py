@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from scripts.apps.deploy_cases import CASES, WEBSITES, Case, Kind, apply_edits
+from scripts.apps.deploy_cases import CASES, WEBSITES, Case, Kind, apply_edits, select_cases
 from scripts.apps.deploy_verdict import Outcome, Request, judge_deploys
 from scripts.apps.deployment import Checks
 from scripts.apps.events import EVENTS
 from scripts.apps.images import DATA
-from scripts.apps.projects import PROJECTS, Project
+from scripts.apps.projects import DEPLOY_PROJECTS, PROJECTS, Project
 from scripts.apps.verdict import MANUAL_PAGE, judge, parse_differences
 
 PAGE = """## Intended differences
@@ -62,8 +62,8 @@ def test_the_manual_names_existing_projects_and_all_events() -> None:
 
 
 def test_every_project_is_listed_with_its_own_port() -> None:
-    assert {project.source for project in PROJECTS} == set((DATA / "projects").iterdir())
-    assert len({project.port for project in PROJECTS}) == len(PROJECTS)
+    assert {project.source for project in DEPLOY_PROJECTS} == set((DATA / "projects").iterdir())
+    assert len({project.port for project in DEPLOY_PROJECTS}) == len(DEPLOY_PROJECTS)
 
 
 @pytest.mark.parametrize("project", PROJECTS, ids=lambda project: project.name)
@@ -77,14 +77,16 @@ def test_a_project_is_plain_compose_that_the_events_can_change(project: Project)
 
 @pytest.mark.parametrize("name", sorted({case.project for case in CASES}))
 def test_the_edits_of_a_case_apply_alone_and_after_the_earlier_good_ones(name: str, tmp_path: Path) -> None:
-    (project,) = (one for one in PROJECTS if one.name == name)
+    (project,) = (project for project in DEPLOY_PROJECTS if project.name == name)
     for keeps_good in (False, True):
         directory = shutil.copytree(project.source, tmp_path / str(keeps_good))
         apply_edits(directory, WEBSITES[name].setup("host") if name in WEBSITES else ())
         for case in (one for one in CASES if one.project == name):
-            for path, text in apply_edits(directory, case.edits).items():
-                assert path.read_text() != text
-                if not (keeps_good and case.kind.is_good):
+            originals = apply_edits(directory, case.before)
+            edited = apply_edits(directory, case.edits)
+            assert all(path.read_text() != text for path, text in edited.items())
+            if not (keeps_good and case.kind.is_kept):
+                for path, text in (edited | originals).items():
                     path.write_text(text)
 
 
@@ -100,9 +102,33 @@ def test_the_edits_of_a_case_apply_alone_and_after_the_earlier_good_ones(name: s
         (Kind.GOOD, Outcome(0, requests=[Request(10, "503")]), "1 requests failed, the first with: 503"),
         (Kind.DATABASE, Outcome(1), "exit status 1"),
         (Kind.GOOD, None, "not run"),
+        (Kind.BLIND, Outcome(0), ""),
+        (Kind.BLIND, Outcome(0, stopped=["app does not listen"]), "exit status 0; app does not listen"),
+        (Kind.BLIND, Outcome(1, problems=["it does not serve"]), "it does not serve"),
+        (Kind.AWKWARD, Outcome(0, requests=[Request(0, "502")]), ""),
+        (Kind.AWKWARD, Outcome(1), "exit status 1"),
+        (Kind.SLOW_LISTENER, Outcome(0, requests=[Request(0, "", 99), Request(35, "", 134)], task_started_at=100), ""),
+        (
+            Kind.SLOW_LISTENER,
+            Outcome(0, requests=[Request(0, "", 99), Request(0, "503", 110), Request(9, "", 136)], task_started_at=100),
+            "it was not served within 35 s of its start",
+        ),
+        (Kind.FIRST_DEPLOY, Outcome(0, output=f"{'a' * 160}\ndb   {'b' * 200}\ndb.1 | {'c' * 200}"), ""),
+        (Kind.FIRST_DEPLOY, Outcome(0, output="a" * 161), f"a message of 161 characters: {'a' * 60}..."),
+        (Kind.FIRST_DEPLOY, Outcome(0, output="Warning: it is new"), "a needless warning: Warning: it is new"),
     ],
 )
 def test_a_deploy_is_judged_by_its_kind(kind: Kind, outcome: Outcome | None, failure: str) -> None:
     verdict = judge_deploys([Case("blog", "edit", kind, ())], {"blog/edit": outcome} if outcome else {})
     assert verdict.failures == ([f"blog/edit: {failure}"] if failure else [])
     assert ("FAILED" in verdict.table) == bool(failure)
+
+
+@pytest.mark.parametrize(("back_at", "failures"), [(13, []), (52, ["down for 52 s, against 10 s in broken-update"])])
+def test_a_broken_rename_is_compared_with_a_broken_update(back_at: float, failures: list[str]) -> None:
+    update, rename = cases = select_cases((), ["guestbook/broken-rename"])
+    outcomes = {
+        update.name: Outcome(1, requests=[Request(0, "", 0), Request(9, "", 10)]),
+        rename.name: Outcome(1, requests=[Request(0, "", 0), Request(0, "503", 8), Request(0, "", back_at)]),
+    }
+    assert judge_deploys(cases, outcomes).failures == [f"{rename.name}: {failure}" for failure in failures]

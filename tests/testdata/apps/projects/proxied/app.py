@@ -1,0 +1,1 @@
+../../images/sqlite-app/app/app.py
