@@ -65,6 +65,7 @@ from swarmpy.manager.channels import ChannelCache
 from swarmpy.manager.compaction import LogCompactor
 from swarmpy.manager.deploys.loop import DeployTracker
 from swarmpy.manager.deploys.ordering import track_deploys
+from swarmpy.manager.deploys.probes import send_to_task
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.move_notices import MoveAnnouncer
@@ -412,7 +413,7 @@ class Manager:
                 AuxiliaryLoop.SCHEDULES: lambda: CronScheduler(store, clock),
                 AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
                 AuxiliaryLoop.DEPLOYS: lambda: DeployTracker(
-                    store, clock, DeployWriter(self._api_store, clock, random_bytes)
+                    store, clock, DeployWriter(self._api_store, clock, random_bytes), send_to_task
                 ),
                 AuxiliaryLoop.ENFORCER: lambda: ConstraintEnforcer(store, dispatcher.reconnects.throttle),
                 AuxiliaryLoop.REAPER: lambda: TaskReaper(store),

@@ -62,6 +62,7 @@ class Reason(enum.StrEnum):
     HOOK_FAILED = "hook_failed"
     ANALYSIS_FAILED = "analysis_failed"
     CANARY_FAILED = "canary_failed"
+    JOB_FAILED = "job_failed"
     NO_TASKS = "no_tasks"
 
     # Why a task has no node yet

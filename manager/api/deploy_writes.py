@@ -26,8 +26,8 @@ from swarmpy.manager.api.service_writes import (
     restore_spec,
     update_service,
 )
-from swarmpy.manager.deploys.results import find_service, superseded_spec
-from swarmpy.manager.deploys.steps import MAX_MESSAGE_LENGTH, Write, with_events
+from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, find_service, superseded_spec
+from swarmpy.manager.deploys.steps import Write, with_events
 from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
@@ -102,7 +102,9 @@ class DeployWriter:
             return None, []
         staged = tx.get(STAGED_SERVICES, staged_id(deploy.id, write.event.name))
         assert staged is not None
-        options = WriteOptions(deploy_id=deploy.run.digest, take_routes=bool(write.route_holders))
+        options = WriteOptions(
+            deploy_id=deploy.run.digest, take_routes=bool(write.route_holders), baseline=write.baseline
+        )
         if kind is DeployEventKind.ROLLED_BACK and old is not None:
             check_restorable(tx, spec, f"service {old.name}")
             if deploy.restore is not None:

@@ -37,6 +37,7 @@ from swarmpy.model.deploy_run import (
 from swarmpy.model.deploys import DeployedService, DeployResult, DeployTicket, StackDeploy
 from swarmpy.model.service import SourceRevision
 from swarmpy.model.task import sanitize_text
+from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.rpc.convert import fill, from_proto
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -118,9 +119,10 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
 
         def change(tx: Transaction) -> StackDeploy:
             deploy = find_deploy(tx, caller, request.id)
-            return commit_deploy(
-                tx, deploy, caller, unused, self._clock.now(), prune=request.prune, skip_backup=request.skip_backup
-            )
+            if request.allow_regressions:
+                check_regressions_can_be_allowed(get_cluster(tx).feature_level)
+            settings = {"skips_backup": request.skip_backup, "allows_regressions": request.allow_regressions}
+            return commit_deploy(tx, deploy, caller, unused, self._clock.now(), prune=request.prune, **settings)
 
         response = pb.CommitDeployResponse()
         fill(response.deploy, shown_deploy(await self._store.update(change, request_id=checked_request_id(request))))

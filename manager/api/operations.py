@@ -16,7 +16,8 @@ from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.backups import plan as backup_plan
-from swarmpy.manager.deploys.steps import finished, undoing
+from swarmpy.manager.deploys.results import finished
+from swarmpy.manager.deploys.steps import undoing
 from swarmpy.manager.mesh import requests as mesh_requests
 from swarmpy.manager.operations.waits import list_operations
 from swarmpy.manager.reboots import plan as reboot_plan

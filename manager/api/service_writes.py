@@ -29,6 +29,7 @@ from swarmpy.manager.api.service_checks import check_ports, resolve_networks
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
+from swarmpy.manager.policy.baseline import record_baseline
 from swarmpy.manager.policy.history import (
     amend_history,
     archive_version,
@@ -52,6 +53,7 @@ from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
 from swarmpy.model.template import target_ports
 from swarmpy.model.validate import validate_service
+from swarmpy.model.verdict import Baseline
 
 
 class WriteOptions(NamedTuple):
@@ -62,12 +64,14 @@ class WriteOptions(NamedTuple):
             replace running tasks.
         take_routes: remove conflicting routes from the other services of its stack, instead of refusing them.
         source: the Git commit to show in the history.
+        baseline: what to judge the version against, instead of what the service's own tasks show.
     """
 
     auth: RegistryAuth | None = None
     deploy_id: str = ""
     take_routes: bool = False
     source: SourceRevision | None = None
+    baseline: Baseline | None = None
 
 
 def create_service(
@@ -90,7 +94,8 @@ def create_service(
     warnings.extend(check_variables(tx, None, wanted, deploy_id))
     tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
     service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
-    service = msgspec.structs.replace(service, origin=version_origin(tx, current_caller().user, source=options.source))
+    origin = version_origin(tx, current_caller().user, source=options.source)
+    service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline)
     record_deploy(tx, deploy_id, None, service, now_s)
     return tx.create(SERVICES, update_job_runs(tx, with_cluster_defaults(tx, service))), warnings
 
@@ -116,6 +121,7 @@ def update_service(
         amend_deploy_record(tx, service, replaced.spec)
     if wanted.mode.kind.is_job:
         return replaced, warnings
+    replaced = msgspec.structs.replace(replaced, baseline=options.baseline or replaced.baseline)
     return tx.update(SERVICES, resume_update(tx, replaced, service.spec)), warnings
 
 
@@ -235,7 +241,7 @@ def replace_spec(
     if is_retry or task_template(spec) != task_template(service.spec):
         source = source or inherited_source(tx, service, spec, restored_from)
         origin = version_origin(tx, current_caller().user, restored_from, source)
-        changed = msgspec.structs.replace(changed, origin=origin)
+        changed = msgspec.structs.replace(changed, origin=origin, baseline=record_baseline(tx, service, spec, now_s))
         number = service.spec_version + 1
         pull_auth = auth or inherited_credentials(tx, service.id, spec)
         archive_version(tx, service)
@@ -261,7 +267,7 @@ def _mark_rolling_back(service: Service) -> Service:
     status = UpdateStatus(
         state=UpdateState.ROLLBACK_STARTED, started_at=service.updated_at, message="rollback requested"
     )
-    return msgspec.structs.replace(service, update_status=status)
+    return msgspec.structs.replace(service, update_status=status, baseline=None)
 
 
 def task_template(spec: ServiceSpec) -> tuple[object, ...]:

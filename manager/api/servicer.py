@@ -298,6 +298,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             take_routes=request.take_routes,
             source=_source(request),
             keep_at_most_one=not request.knows_at_most_one,
+            allow_regressions=request.allow_regressions,
         )
         return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 

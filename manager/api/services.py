@@ -44,7 +44,7 @@ from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.transitions import give_up_missing_data
 from swarmpy.model import features
 from swarmpy.model.failures import count_restarts
@@ -52,6 +52,7 @@ from swarmpy.model.helper_services import is_helper
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task_counts import count_tasks
+from swarmpy.model.verdict import Baseline, check_regressions_can_be_allowed
 
 
 class ServicesApi:
@@ -109,6 +110,7 @@ class ServicesApi:
         take_routes: bool = False,
         source: SourceRevision | None = None,
         keep_at_most_one: bool = False,
+        allow_regressions: bool = False,
     ) -> tuple[Service, list[str]]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
 
@@ -116,6 +118,7 @@ class ServicesApi:
             version: the service version that the change is based on.
             auth, deploy_id, take_routes, source: see `WriteOptions`.
             keep_at_most_one: the client is too old to send that field back.
+            allow_regressions: do not judge the version against what worked before.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.
@@ -138,7 +141,10 @@ class ServicesApi:
             wanted = spec
             if keep_at_most_one and service.spec.at_most_one:
                 validate(wanted := msgspec.structs.replace(spec, at_most_one=True))
-            options = WriteOptions(auth, deploy_id, take_routes, source)
+            if allow_regressions:
+                check_regressions_can_be_allowed(cluster_level(tx))
+            baseline = Baseline(allows_regressions=True) if allow_regressions else None
+            options = WriteOptions(auth, deploy_id, take_routes, source, baseline)
             unsaved = unsaved_update_warnings(tx, service, wanted)
             updated, warnings[:] = update_service(tx, service, wanted, options, now_s)
             warnings.extend(unsaved)

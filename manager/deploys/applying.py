@@ -5,6 +5,7 @@ Each step is chosen from the store alone, so any leader can continue. Here `web`
     db is kept                 its spec is unchanged
     web is updated             the deploy waits for its hook, if `worker` depends on it
     worker is updated          the deploy waits for the verdicts on all three
+    the routes are tested      with `old` out of traffic: see `regressions.py`
     old is removed             only now, unless one of the others needed its port or its data
 
 A bad verdict on a changed service stops the deploy. If that service returns, so do the others: see `undoing.py`.
@@ -19,7 +20,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.outages import waits_of
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed
-from swarmpy.manager.deploys import backing_up
+from swarmpy.manager.deploys import backing_up, regressions
 from swarmpy.manager.deploys.results import ServiceResult
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, undoing, with_events, with_run
 from swarmpy.manager.deploys.undoing import reason_to_stay
@@ -63,8 +64,8 @@ def next_step(state: DeployState) -> Step:
             return state.waiting(
                 f"waits until deploy {earlier.number} has restored the services that it removed", blocks_detach=True
             )
-    if (backup := backing_up.next_step(state)) is not None:
-        return backup
+    if (first := backing_up.next_step(state) or regressions.record(state)) is not None:
+        return first
     pending = set(state.pending)
     results = {entry.name: state.judge(entry.name) for entry in state.deploy.services if entry.name not in pending}
     if (stopped := _stop_on_failure(state, results)) is not None:
@@ -74,9 +75,11 @@ def next_step(state: DeployState) -> Step:
     if unfinished := [name for name, found in results.items() if _is_open(state, name, found)]:
         awaited = tuple(name for name in unfinished if _awaits_user(state.service(name)))
         return state.waiting(f"waits for {_some(unfinished)}", awaited if len(awaited) == len(unfinished) else ())
+    if (test := regressions.next_step(state)) is not None:
+        return test
     if failed := [name for name, found in results.items() if found.result is DeployResult.FAILED]:
         return _failed(state, failed, results[failed[0]].message)
-    return _remove_unused(state) or replace(state.ended(DeployResult.SUCCEEDED, ""), is_submitted=True)
+    return _remove_unused(state) or state.ended(DeployResult.SUCCEEDED, "")
 
 
 def remaining_removals(state: DeployState) -> list[Service]:
@@ -120,12 +123,9 @@ def _takes_others_back(state: DeployState, name: str) -> bool:
 
 
 def _failed(state: DeployState, names: Sequence[str], message: str) -> StackDeploy:
-    """End the deploy. If it has nothing left to change, it still succeeds once its services recover."""
-    deploy = DeployState(state.view, with_run(state.deploy, failed=tuple(names)), state.now_s).ended(
-        DeployResult.FAILED, message
-    )
     is_complete = not state.pending and not remaining_removals(state)
-    return replace(deploy, is_submitted=True, ended_at=0.0) if is_complete else deploy
+    deploy = replace(with_run(state.deploy, failed=tuple(names)), is_submitted=is_complete)
+    return DeployState(state.view, deploy, state.now_s).ended(DeployResult.FAILED, message)
 
 
 def _keep_unchanged(state: DeployState) -> StackDeploy | None:
@@ -135,6 +135,8 @@ def _keep_unchanged(state: DeployState) -> StackDeploy | None:
     for name in state.pending:
         step = state.plan(name)
         if step.action is not DeployAction.KEEP or step.service is None or state.desired(name).auth is not None:
+            break
+        if regressions.is_waived(state, step.service):
             break
         kept[name] = step.service
         events.append(DeployEvent(DeployEventKind.KEPT, name, step.service.id, step.reason))
@@ -154,13 +156,15 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
     event = DeployEvent(_KINDS[step.action], step.name, step.service.id if step.service else "", step.reason)
     if step.action is DeployAction.KEEP:
         assert step.service is not None
-        return Write(event, step.service.spec)  # only to store the credentials
+        baseline = regressions.ALLOWED if regressions.is_waived(state, step.service) else None
+        return Write(event, step.service.spec, baseline=baseline)  # only to store that, or the credentials
     if (first := _wait_for_dependencies(state, step) or _make_way(state, step.name, step.spec)) is not None:
         return first
     claims = RouteClaims()
     claims.add(step.name, step.spec.routes)
     holders = (one for one in _later_services(state) if without_conflicting_routes(one.spec, claims) is not one.spec)
-    return Write(event, step.spec, tuple(holders) if step.spec.routes else ())
+    route_holders = tuple(holders) if step.spec.routes else ()
+    return Write(event, step.spec, route_holders, regressions.baseline_for(state, step))
 
 
 def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy | None:

@@ -20,7 +20,8 @@ from msgspec.structs import replace
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.coverage import Covered, coverage, data_in_use
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
-from swarmpy.manager.deploys.steps import MAX_MESSAGE_LENGTH, DeployState, Step, Write, finished, with_events, with_run
+from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
+from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events, with_run
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.policy.history import earlier_versions

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, Protocol
 
+import structlog
 from msgspec.structs import replace
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.deploys import applying, restoring, undoing
 from swarmpy.manager.deploys.ordering import is_stack_empty
-from swarmpy.manager.deploys.refusals import after_refusal
+from swarmpy.manager.deploys.probes import SendRequest, find_statuses
+from swarmpy.manager.deploys.refusals import after_exception, after_refusal
+from swarmpy.manager.deploys.regressions import out_of_traffic
 from swarmpy.manager.deploys.results import deploy_urls, with_result
-from swarmpy.manager.deploys.steps import DeployState, Step, Write
+from swarmpy.manager.deploys.steps import DeployState, Probe, Step, Write
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import STACK_DEPLOYS, STAGED_SERVICES
+from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
@@ -29,6 +34,9 @@ ACTIVE_INTERVAL_S: Final = 0.25
 """The interval while a deploy waits for a service. Each dependency can add it to the deploy's time."""
 KEEP_WITHOUT_STACK_S: Final = 60.0
 """How long the client has to read the result of a deploy that created nothing."""
+PROBE_INTERVAL_S: Final = 1.0
+
+_log = structlog.get_logger()
 
 
 class DeployWrites(Protocol):
@@ -41,38 +49,57 @@ class DeployWrites(Protocol):
 
 
 class DeployTracker:
-    """Keeps no state of its own, so any leader can continue a deploy."""
+    """Keeps no state but its requests in flight, so any leader can continue a deploy."""
 
-    def __init__(self, store: Store, clock: Clock, writes: DeployWrites) -> None:
-        self._store, self._clock, self._writes = store, clock, writes
+    def __init__(self, store: Store, clock: Clock, writes: DeployWrites, send: SendRequest) -> None:
+        self._store, self._clock, self._writes, self._send = store, clock, writes, send
+        self._probing: set[str] = set()
 
     async def run(self) -> None:
-        await keep_watching("deploys", self._store, self._follow, STACK_DEPLOYS)
+        async with asyncio.TaskGroup() as probes:
+            await keep_watching("deploys", self._store, partial(self._follow, probes), STACK_DEPLOYS)
 
-    async def _follow(self, watch: Watch) -> None:
+    async def _follow(self, probes: asyncio.TaskGroup, watch: Watch) -> None:
         while True:
             watch.drain()
-            for deploy in [one for one in self._store.view().all(STACK_DEPLOYS) if one.is_active]:
-                await self._advance(deploy.id)
+            await self._store.update_each(_misrouted_service_ids(self._store.view()), _toggle_traffic)
+            for deploy_id in [deploy.id for deploy in self._store.view().all(STACK_DEPLOYS) if deploy.is_active]:
+                async with self._failing_only(deploy_id):
+                    await self._advance(deploy_id, probes)
             await self._store.update_each(_obsolete_staged_ids(self._store.view()), _delete_staged)
             view = self._store.view()
-            unsettled = [one for one in view.all(STACK_DEPLOYS) if not one.ended_at or _has_no_stack(view, one)]
-            await self._store.update_each([one.id for one in unsettled], self._settle)
-            interval_s = (
-                ACTIVE_INTERVAL_S
-                if any(one.is_active and one.run and not one.run.awaited for one in unsettled)
-                else INTERVAL_S
-            )
+            unsettled = [row for row in view.all(STACK_DEPLOYS) if not row.ended_at or _has_no_stack(view, row)]
+            for deploy_id in [deploy.id for deploy in unsettled if not deploy.is_active]:
+                async with self._failing_only(deploy_id):
+                    await self._store.update(partial(self._settle, deploy_id))
+            is_busy = any(deploy.is_active and deploy.run and not deploy.run.awaited for deploy in unsettled)
+            interval_s = ACTIVE_INTERVAL_S if is_busy else INTERVAL_S
             await next_or_deadline(watch, self._clock, self._clock.monotonic() + interval_s if unsettled else None)
 
-    async def _advance(self, deploy_id: str) -> None:
+    @asynccontextmanager
+    async def _failing_only(self, deploy_id: str) -> AsyncIterator[None]:
+        """Fail one deploy for an exception in its work, so that those of other stacks continue."""
+        try:
+            yield
+        except Exception as error:
+            if isinstance(error, SwarmError) and error.retryable:
+                raise  # the store has failed, or this manager no longer leads
+            _log.exception("deploy_failed", deploy=deploy_id)
+            await self._store.update(partial(_store_exception, deploy_id, self._clock.now()))
+
+    async def _advance(self, deploy_id: str, probes: asyncio.TaskGroup) -> None:
         """Take one step. It changes the deploy's row, which wakes the loop for the next."""
         view = self._store.view()
         if (deploy := view.get(STACK_DEPLOYS, deploy_id)) is None or not deploy.is_active:
             return
-        await self._take(deploy, _next_step(DeployState(view, deploy, self._clock.now())))
+        await self._take(deploy, _next_step(DeployState(view, deploy, self._clock.now())), probes)
 
-    async def _take(self, deploy: StackDeploy, step: Step) -> None:
+    async def _take(self, deploy: StackDeploy, step: Step, probes: asyncio.TaskGroup) -> None:
+        if isinstance(step, Probe):
+            if deploy.id not in self._probing:
+                self._probing.add(deploy.id)
+                probes.create_task(self._probe(deploy, step))
+            return
         if not isinstance(step, Write):
             if step != deploy:
                 await self._store.update(partial(_store_if_unchanged, deploy, step))
@@ -85,9 +112,20 @@ class DeployTracker:
                 return  # the next pass decides again
             if error.retryable:
                 raise
-            await self._take(deploy, after_refusal(DeployState(view, deploy, self._clock.now()), step, error))
+            await self._take(deploy, after_refusal(DeployState(view, deploy, self._clock.now()), step, error), probes)
 
-    def _settle(self, tx: Transaction, deploy_id: str) -> None:
+    async def _probe(self, deploy: StackDeploy, probe: Probe) -> None:
+        async with self._failing_only(deploy.id):
+            statuses = await find_statuses(probe, self._send)
+
+            def conclude(tx: Transaction) -> StackDeploy:
+                return probe.conclude(DeployState(tx, deploy, self._clock.now()), statuses)
+
+            await self._store.update(partial(_store_if_unchanged, deploy, conclude))
+        await self._clock.sleep(PROBE_INTERVAL_S)
+        self._probing.discard(deploy.id)
+
+    def _settle(self, deploy_id: str, tx: Transaction) -> None:
         if (deploy := tx.get(STACK_DEPLOYS, deploy_id)) is None or deploy.is_active:
             return
         now_s = self._clock.now()
@@ -114,6 +152,23 @@ def _store_if_unchanged(
     after = step(tx) if callable(step) else step
     if after != before:
         tx.update(STACK_DEPLOYS, after if after.is_active else replace(after, urls=deploy_urls(tx, after)))
+
+
+def _store_exception(deploy_id: str, now_s: float, tx: Transaction) -> None:
+    if (deploy := tx.get(STACK_DEPLOYS, deploy_id)) is not None and not deploy.ended_at:
+        tx.update(STACK_DEPLOYS, after_exception(deploy, now_s))
+
+
+def _misrouted_service_ids(view: StoreView) -> list[str]:
+    """Return the services to take out of traffic or to bring back, however the deploy that took them out has ended."""
+    names = {(deploy.stack, name) for deploy in view.all(STACK_DEPLOYS) for name in out_of_traffic(deploy)}
+    services = (service for service in view.all(SERVICES) if names or service.is_out_of_traffic)
+    return [service.id for service in services if service.is_out_of_traffic != ((service.stack, service.name) in names)]
+
+
+def _toggle_traffic(tx: Transaction, service_id: str) -> None:
+    if (service := tx.get(SERVICES, service_id)) is not None:
+        tx.update(SERVICES, replace(service, is_out_of_traffic=not service.is_out_of_traffic))
 
 
 def _has_no_stack(view: StoreView, deploy: StackDeploy) -> bool:

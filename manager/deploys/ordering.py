@@ -22,8 +22,8 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.stacks import stack_of
-from swarmpy.manager.deploys.results import find_service, with_result
-from swarmpy.manager.deploys.steps import DeployState, finished, undoing, with_run
+from swarmpy.manager.deploys.results import find_service, finished, with_result
+from swarmpy.manager.deploys.steps import DeployState, undoing, with_run
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, TABLES, Scope
@@ -56,9 +56,9 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
         judged = with_result(tx, earlier, now_s)
         if not judged.ended_at and earlier.overlaps(deploy):
             if judged.result is not DeployResult.IN_PROGRESS:
-                judged = replace(judged, ended_at=now_s)
+                judged = finished(judged, judged.result, judged.message, now_s)
             elif not earlier.is_submitted:
-                judged = replace(judged, ended_at=now_s, result=DeployResult.SUPERSEDED, message=deploy.summary)
+                judged = finished(judged, DeployResult.SUPERSEDED, deploy.summary, now_s)
         if judged.ended_at:
             tx.update(STACK_DEPLOYS, judged)
     found = ((entry, find_service(tx, deploy.stack, entry.name)) for entry in deploy.services)
@@ -77,13 +77,14 @@ def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None
         if earlier.run is None or not earlier.is_active or not earlier.overlaps(later):
             continue
         state = DeployState(tx, earlier, now_s)
-        is_applying = earlier.run.phase is DeployPhase.APPLYING
+        run = state.run
+        is_applying = run.phase is DeployPhase.APPLYING
         kept = {name for name, event in state.latest.items() if event.kind is DeployEventKind.KEPT}
         if is_applying and later.is_partial and all(entry.name in kept for entry in later.services):
             continue
         if later.run and any(one.kind is DeployEventKind.REMOVED and one.successor for one in state.latest.values()):
             stopped = undoing(earlier, later.summary, now_s) if is_applying else earlier
-        elif is_applying and not (state.pending or earlier.run.pruned or earlier.run.unused):
+        elif is_applying and not (state.pending or run.pruned or run.unused or run.failing_since):
             stopped = replace(with_run(earlier, phase=DeployPhase.DONE, waits_for="", awaited=()), is_submitted=True)
         else:
             stopped = finished(earlier, DeployResult.SUPERSEDED, later.summary, now_s)
@@ -112,9 +113,9 @@ def end_deploy(tx: Transaction, deploy: StackDeploy, now_s: float, *, has_failed
         tx.update(STACK_DEPLOYS, replace(deploy, is_submitted=True, updated_at=now_s))
         return
     judged = with_result(tx, deploy, now_s)
-    if not judged.ended_at and judged.result is not DeployResult.FAILED:
-        judged = replace(judged, result=DeployResult.FAILED, message="an error stopped it before it made all changes")
-    tx.update(STACK_DEPLOYS, replace(judged, ended_at=judged.ended_at or now_s))
+    has_cause = judged.result is DeployResult.FAILED
+    message = judged.message if has_cause else "an error stopped it before it made all changes"
+    tx.update(STACK_DEPLOYS, finished(judged, DeployResult.FAILED, message, now_s))
 
 
 def find_deploy(view: StoreView, caller: Principal, deploy_id: str) -> StackDeploy:
@@ -206,9 +207,9 @@ def _record_rollback(tx: Transaction, caller: Principal, before: Service, after:
             message = f"{caller.user} rolled back {after.name}"
             if deploy.run is not None and deploy.is_active:
                 undone = undoing(deploy, message, now_s) if deploy.run.phase is DeployPhase.APPLYING else deploy
-            else:
-                undone = replace(with_result(tx, deploy, now_s), result=DeployResult.ROLLED_BACK, message=message)
-                undone = replace(undone, ended_at=undone.ended_at or now_s)
+            else:  # it may have ended long ago, and the history then shows what has become of it
+                ended = finished(with_result(tx, deploy, now_s), DeployResult.ROLLED_BACK, message, now_s)
+                undone = replace(ended, result=DeployResult.ROLLED_BACK, message=message)
             tx.update(STACK_DEPLOYS, replace(undone, is_undone=True))
 
 

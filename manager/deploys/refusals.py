@@ -1,14 +1,26 @@
-"""What a deploy does when one of its writes is refused. Pure."""
+"""What a deploy does when one of its writes is refused, or one of its steps raises an exception. Pure."""
 
 from __future__ import annotations
+
+from typing import Final
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.deploys import restoring
 from swarmpy.manager.deploys.applying import remaining_removals, removal
-from swarmpy.manager.deploys.steps import MAX_MESSAGE_LENGTH, DeployState, Step, Write, undoing, with_events
+from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
+from swarmpy.manager.deploys.steps import DeployState, Step, Write, undoing, with_events
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
-from swarmpy.model.deploys import DeployResult
+from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.reasons import Reason
+
+INTERNAL_ERROR: Final = "an internal error stopped it: find `deploy_failed` in the leader's log, and report it"
+
+
+def after_exception(deploy: StackDeploy, now_s: float) -> StackDeploy:
+    """Return a deploy whose step has raised. It is undone, since only it has the specs of the services it removed."""
+    if deploy.run is not None and deploy.run.phase is DeployPhase.APPLYING:
+        return undoing(deploy, INTERNAL_ERROR, now_s)
+    return finished(deploy, DeployResult.FAILED, INTERNAL_ERROR, now_s)
 
 
 def after_refusal(state: DeployState, write: Write, error: SwarmError) -> Step:

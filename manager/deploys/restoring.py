@@ -20,7 +20,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.manager.deploys.applying import is_ready
-from swarmpy.manager.deploys.steps import MAX_MESSAGE_LENGTH, DeployState, Step, Write, finished, with_events, with_run
+from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
+from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events, with_run
 from swarmpy.manager.policy.history import with_current_scale
 from swarmpy.manager.policy.restore_points import is_held
 from swarmpy.manager.store.tables import TASKS, VOLUME_TRANSFERS
@@ -158,4 +159,4 @@ def _await_results(state: DeployState, transfers: Sequence[VolumeTransfer]) -> S
         return state.waiting(f"waits for {unfinished[0]}")
     if unended := [transfer for transfer in transfers if not transfer.has_ended]:
         return _waiting(state, unended[0])
-    return replace(finished(state.deploy, DeployResult.SUCCEEDED, "", state.now_s), is_submitted=True)
+    return finished(state.deploy, DeployResult.SUCCEEDED, "", state.now_s)

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import takewhile
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.manager.orchestrator.judge import find_failing_job_task, unstored_verdict
+from swarmpy.manager.orchestrator.judge import unstored_verdict
 from swarmpy.manager.orchestrator.service_context import stored_context
 from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.policy.restore_points import stack_deploys
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.model.deploy_run import DeployPhase
 from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
 from swarmpy.model.history import HistoryEntry, VersionOutcome
-from swarmpy.model.release_progress import awaited_action
-from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.template import lasting_template
@@ -27,9 +27,10 @@ SILENCE_S: Final = 60.0
 """After this time without a change, a deploy that has nothing to wait for has lost its client."""
 STAGING_TIMEOUT_S: Final = 600.0
 """After this time without a write, a deploy that has not been committed is given up."""
-RECOVERY_S: Final = 86_400.0
-"""How long a failed deploy can still succeed, because its update is resumed or its nodes join."""
+ABANDONED_S: Final = 86_400.0
+"""After this time without a change, a client that makes a deploy's changes is no longer expected to continue."""
 MAX_URLS: Final = 10
+MAX_MESSAGE_LENGTH: Final = 1000
 
 _PRECEDENCE: Final = (
     DeployResult.ROLLED_BACK,
@@ -43,14 +44,29 @@ _PRECEDENCE: Final = (
 class ServiceResult(NamedTuple):
     result: DeployResult
     message: str = ""
-    is_final: bool = True
 
 
 _SUCCEEDED: Final = ServiceResult(DeployResult.SUCCEEDED)
 
 
+def finished(deploy: StackDeploy, result: DeployResult, message: str, now_s: float) -> StackDeploy:
+    """Return a deploy with its result. Only this function ends a deploy, and one that has ended stays as it is."""
+    if deploy.ended_at:
+        return deploy
+    run = deploy.run and replace(deploy.run, phase=DeployPhase.DONE, waits_for="", awaited=())
+    is_submitted = deploy.is_submitted or result is DeployResult.SUCCEEDED
+    message = message[:MAX_MESSAGE_LENGTH]
+    return replace(deploy, run=run, result=result, message=message, is_submitted=is_submitted, ended_at=now_s)
+
+
 def find_service(view: StoreView, stack: str, name: str) -> Service | None:
     return next((one for one in view.find(SERVICES, "name", name) if one.stack == stack), None)
+
+
+def unfinished_predecessors(view: StoreView, deploy: StackDeploy) -> Iterator[StackDeploy]:
+    """Yield the deploys right before this one that were superseded or have no result yet, newest first."""
+    earlier = (other for other in stack_deploys(view, deploy.stack) if other.number < deploy.number)
+    return takewhile(lambda other: other.result in (DeployResult.SUPERSEDED, DeployResult.IN_PROGRESS), earlier)
 
 
 def superseded_spec(view: StoreView, deploy: StackDeploy, service: Service) -> ServiceSpec | None:
@@ -58,8 +74,7 @@ def superseded_spec(view: StoreView, deploy: StackDeploy, service: Service) -> S
 
     A deploy takes over their changes, so that its undo returns every service to the same release.
     """
-    earlier = (other for other in stack_deploys(view, deploy.stack) if other.number < deploy.number)
-    unfinished = takewhile(lambda other: other.result in (DeployResult.SUPERSEDED, DeployResult.IN_PROGRESS), earlier)
+    unfinished = unfinished_predecessors(view, deploy)
     stored = [one for other in unfinished for one in other.services if one.is_changed and one.name == service.name]
     if not stored or stored[0].spec_revision != service.spec_revision:
         return None
@@ -76,7 +91,7 @@ def with_result(view: StoreView, deploy: StackDeploy, now_s: float) -> StackDepl
     if deploy.is_active or deploy.is_staging:
         if deploy.is_staging and now_s >= deploy.updated_at + STAGING_TIMEOUT_S:
             message = "the command ended before it had committed the deploy, so no service was changed"
-            deploy = replace(deploy, result=DeployResult.INTERRUPTED, message=message, ended_at=now_s)
+            deploy = finished(deploy, DeployResult.INTERRUPTED, message, now_s)
         return replace(deploy, urls=deploy_urls(view, deploy))
     found = [(entry, find_service(view, deploy.stack, entry.name)) for entry in deploy.services]
     verdicts = []
@@ -89,14 +104,13 @@ def with_result(view: StoreView, deploy: StackDeploy, now_s: float) -> StackDepl
     services = [service for _, service in found if service is not None]
     if verdict is _SUCCEEDED and not deploy.is_submitted:
         verdict = _judge_client(deploy, services, now_s)
-    has_expired = verdict.result is not DeployResult.IN_PROGRESS and now_s > deploy.updated_at + RECOVERY_S
-    return replace(
-        deploy,
-        result=verdict.result,
-        message=verdict.message,
-        ended_at=now_s if verdict.is_final or has_expired else 0.0,
-        urls=deploy_urls(view, deploy),
-    )
+    # A client that is still making changes may yet fix a service, or turn out to be alive.
+    may_continue = not deploy.is_submitted and now_s <= deploy.updated_at + ABANDONED_S
+    is_provisional = may_continue and verdict.result in (DeployResult.FAILED, DeployResult.INTERRUPTED)
+    deploy = replace(deploy, result=verdict.result, message=verdict.message, urls=deploy_urls(view, deploy))
+    if is_provisional or verdict.result is DeployResult.IN_PROGRESS:
+        return deploy
+    return finished(deploy, verdict.result, verdict.message, now_s)
 
 
 def deploy_urls(view: StoreView, deploy: StackDeploy) -> tuple[str, ...]:
@@ -107,8 +121,8 @@ def deploy_urls(view: StoreView, deploy: StackDeploy) -> tuple[str, ...]:
 def _judge_client(deploy: StackDeploy, services: list[Service], now_s: float) -> ServiceResult:
     active_at = max([deploy.updated_at, *(one.update_status.completed_at for one in services)])
     if now_s < active_at + SILENCE_S:
-        return ServiceResult(DeployResult.IN_PROGRESS, is_final=False)
-    return ServiceResult(DeployResult.INTERRUPTED, "the command ended before it had made all changes", is_final=False)
+        return ServiceResult(DeployResult.IN_PROGRESS)
+    return ServiceResult(DeployResult.INTERRUPTED, "the command ended before it had made all changes")
 
 
 def judge_service(
@@ -149,22 +163,12 @@ def _replaced(view: StoreView, deploy: StackDeploy, service: Service, successor:
 def _judge_current(
     view: StoreView, deploy: StackDeploy, service: Service, current: HistoryEntry, now_s: float
 ) -> ServiceResult:
-    if service.spec.mode.schedule is not None:
-        return _SUCCEEDED
-    if task := find_failing_job_task(service, view.find(TASKS, "service_id", service.id), deploy.updated_at, now_s):
-        advice = f"see `swarmpy service logs {service.name}`, fix the cause and deploy again"
-        message = f"{service.name}: task {task.place} keeps failing: {task.exit_reason}; {advice}"
-        return ServiceResult(DeployResult.FAILED, message, is_final=False)
-    message = f"{service.name}: {current.message}" if current.message else ""
-    if current.outcome is VersionOutcome.IN_PROGRESS or awaited_action(service) is ReleaseAction.RESUME:
-        return ServiceResult(DeployResult.IN_PROGRESS, message, is_final=False)
-    if service.spec.mode.kind.is_job or service.update_status.state.is_paused:
-        is_done = current.outcome is VersionOutcome.COMPLETED
-        return _SUCCEEDED if is_done else ServiceResult(DeployResult.FAILED, message, is_final=False)
     verdict = service.current_verdict or unstored_verdict(stored_context(lambda: view, service, now_s))
     if verdict.state is VerdictState.GOOD:
         return _SUCCEEDED
     is_earlier = verdict.may_recover and verdict.decided_at < deploy.created_at
     has_failed = verdict.state is VerdictState.BAD and not (is_earlier and now_s < deploy.updated_at + RECOVERY_WAIT_S)
-    message = verdict.message and f"{service.name}: {verdict.message}"
-    return ServiceResult(DeployResult.FAILED if has_failed else DeployResult.IN_PROGRESS, message, is_final=False)
+    cause = current.message or verdict.message
+    return ServiceResult(
+        DeployResult.FAILED if has_failed else DeployResult.IN_PROGRESS, cause and f"{service.name}: {cause}"
+    )

@@ -70,7 +70,8 @@ def commit_deploy(
     now_s: float,
     *,
     prune: bool,
-    skip_backup: bool = False,
+    skips_backup: bool = False,
+    allows_regressions: bool = False,
 ) -> StackDeploy:
     """Hand a deploy to the leader, and take over from those that it overlaps.
 
@@ -93,7 +94,8 @@ def commit_deploy(
     supersede_running(tx, deploy, now_s)
     deploy = replace(deploy, services=tuple(entries[service.short] for service in deploy_order(services, existing)))
     run = {"phase": DeployPhase.APPLYING, "digest": digest, "pruned": tuple(pruned), "unused": tuple(unused)}
-    return tx.update(STACK_DEPLOYS, with_run(with_events(deploy, now_s), skips_backup=skip_backup, **run))
+    deploy = with_run(with_events(deploy, now_s), skips_backup=skips_backup, allows_regressions=allows_regressions)
+    return tx.update(STACK_DEPLOYS, with_run(deploy, **run))
 
 
 def _returning_services(tx: Transaction, deploy: StackDeploy, *, prune: bool) -> Iterator[str]:

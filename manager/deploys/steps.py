@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.deploys.results import ServiceResult, find_service, judge_service
+from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, ServiceResult, find_service, finished, judge_service
 from swarmpy.manager.policy.restored_policy import newest_payload
 from swarmpy.manager.store.tables import SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -17,15 +17,16 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploy_report import lasting_changes
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DesiredService, StagedService
 from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.endpoints import SmokeTest
 from swarmpy.model.hook import HookState
 from swarmpy.model.service import Service
 from swarmpy.model.spec import FileReference, ServiceSpec
 from swarmpy.model.states import TaskState
+from swarmpy.model.verdict import Baseline
 from swarmpy.stack.plan import DeployAction, DeployStep, plan_service
 
 MAX_WAIT_S: Final = 86_400.0
 """How long a deploy waits for anything but the user."""
-MAX_MESSAGE_LENGTH: Final = 1000
 
 
 @dataclass(frozen=True)
@@ -35,15 +36,29 @@ class Write:
     Attributes:
         spec: the spec to store, except for a removal.
         route_holders: the services that give up their routes in the same transaction.
+        baseline: as in `WriteOptions`.
     """
 
     event: DeployEvent
     spec: ServiceSpec | None = None
     route_holders: tuple[Service, ...] = ()
+    baseline: Baseline | None = None
 
 
-Step = Write | StackDeploy | Callable[[Transaction], StackDeploy]
-"""A write, or else the deploy's row as it should be. That is the stored row while there is nothing to do.
+@dataclass(frozen=True)
+class Probe:
+    """HTTP requests to the tasks behind entry points, which the leader sends to each one's `reference_address`.
+
+    `conclude` takes the best status of each entry point, by its name, and returns the deploy's row.
+    """
+
+    requests: Mapping[str, Sequence[SmokeTest]]
+    timeout_s: float
+    conclude: Callable[[DeployState, Mapping[str, int]], StackDeploy]
+
+
+Step = Write | Probe | StackDeploy | Callable[[Transaction], StackDeploy]
+"""A write, a probe, or else the deploy's row as it should be. That is the stored row while there is nothing to do.
 
 A callable step makes the leader's own writes to other rows, and returns the deploy's row.
 """
@@ -183,8 +198,3 @@ def undoing(deploy: StackDeploy, message: str, now_s: float, failed: tuple[str, 
     """Return a deploy that makes no more of its changes, and takes back those that it has made."""
     deploy = with_run(with_events(deploy, now_s), phase=DeployPhase.UNDOING, failed=failed)
     return replace(deploy, message=message[:MAX_MESSAGE_LENGTH])
-
-
-def finished(deploy: StackDeploy, result: DeployResult, message: str, now_s: float) -> StackDeploy:
-    deploy = with_run(deploy, phase=DeployPhase.DONE, waits_for="", awaited=()) if deploy.run else deploy
-    return replace(deploy, result=result, message=message[:MAX_MESSAGE_LENGTH], ended_at=now_s)

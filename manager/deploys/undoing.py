@@ -30,7 +30,8 @@ from swarmpy.model.hook import HookState
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import FailureAction, enum_name
+from swarmpy.model.states import FailureAction, TaskState, enum_name
+from swarmpy.model.task import Task
 from swarmpy.model.template import lasting_template
 from swarmpy.model.update_defaults import has_new_image_for_data, omitted_paths
 from swarmpy.stack.plan import STOP_MARGIN_S, takes_data
@@ -206,5 +207,12 @@ def _has_spec(service: Service, spec: ServiceSpec) -> bool:
 def _has_started(state: DeployState, service: Service) -> bool:
     """Return whether the current version's program may have run."""
     tasks = state.view.find(TASKS, "service_id", service.id)
-    has_task = any(task.node_id and task.spec_version == service.spec_version for task in tasks)
+    has_task = any(task.spec_version == service.spec_version and _may_have_run(task) for task in tasks)
     return has_task or service.hook_state is not HookState.PENDING
+
+
+def _may_have_run(task: Task) -> bool:
+    """Return whether a task has started, or may have without its node's report having arrived."""
+    is_held = task.desired_state is TaskState.READY and task.state < TaskState.STARTING
+    is_failing_to_prepare = task.state is TaskState.PREPARING and bool(task.not_ready_reason)
+    return bool(task.node_id) and not (is_held or is_failing_to_prepare or task.state is TaskState.REJECTED)

@@ -129,6 +129,8 @@ def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[
         status = msgspec.structs.replace(status, http_status=0, previous_http_status=0)
     if status.local_restarts and cluster_level(tx) < features.LOCAL_RESTARTS:
         status = msgspec.structs.replace(status, local_restarts=None)
+    if status.listening_ports and cluster_level(tx) < features.BASELINES:
+        status = msgspec.structs.replace(status, listening_ports=())
     has_failed = status.oom_kills or status.local_restarts or status.state is TaskState.FAILED
     has_history = has_failed and cluster_level(tx) >= features.TASK_FAILURES
     if status.oom_kills and not has_history:

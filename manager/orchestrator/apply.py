@@ -114,9 +114,13 @@ def _changed_service(tx: Transaction, service: Service, decision: ServiceChangeP
         changed = msgspec.structs.replace(service, update_status=decision.status, moves=moves)
         rolls_back = decision.status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service)
         return _roll_back(tx, changed, now) if rolls_back else changed
-    outcomes = {run.iteration: run for run in decision.ended}
-    runs = tuple(_with_outcome(run, outcomes.get(run.iteration)) for run in service.runs)
-    return msgspec.structs.replace(service, runs=runs)
+    return msgspec.structs.replace(service, runs=with_outcomes(service.runs, decision.ended))
+
+
+def with_outcomes(runs: Iterable[Run], ended: Iterable[Run]) -> tuple[Run, ...]:
+    """Return a job's runs with the outcomes of those that have ended."""
+    outcomes = {run.iteration: run for run in ended}
+    return tuple(_with_outcome(run, outcomes.get(run.iteration)) for run in runs)
 
 
 def _with_outcome(run: Run, outcome: Run | None) -> Run:
@@ -172,6 +176,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         service,
         spec=before,
         previous_spec=None,
+        baseline=None,
         spec_version=number,
         origin=version_origin(tx, restored_from=previous.number, source=source),
         spec_revision=tx.revision,

@@ -13,6 +13,7 @@ from heapq import nlargest, nsmallest
 from swarmpy.manager.orchestrator.judge import judge_symptom, prepare_grace_s
 from swarmpy.manager.orchestrator.lanes import has_canary
 from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.policy.baseline import loopback_problem
 from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
 from swarmpy.model.failures import all_runs
 from swarmpy.model.place import SlotId
@@ -65,6 +66,7 @@ class CanarySlots:
             return math.inf
         task = canaries[-1]
         finding = judge_symptom(context, task)
+        context.symptoms.record(finding.symptoms)
         if (crashed := _first_crash(context.service, canaries)) is not None or finding.state is VerdictState.BAD:
             self._crashed[place] = crashed or task
         if context.awaits_repair(task):
@@ -106,10 +108,9 @@ class CanarySlots:
             return "no canary can start: no node with a task meets the new placement; update without a canary"
         if self._crashed and len(self._crashed) / len(self) > service.spec.update.max_failure_ratio:
             task = self._crashed[min(self._crashed)]
-            return _with_detail(
-                f"canary task {task.id} failed",
-                task.readiness_problem if task.is_wanted else task.error or task.message,
-            )
+            problem = task.readiness_problem or loopback_problem(service, task)
+            detail = problem if task.is_wanted else task.error or task.message
+            return _with_detail(f"canary task {task.id} failed", detail)
         deadline_s = progress_deadline_s(service)
         for one in self._unready.values():
             if one.task is not None and one.since + one.grace_s + deadline_s <= now:

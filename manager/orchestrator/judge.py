@@ -5,8 +5,9 @@ that clients, deploys and the history show. It rests on a finding for each slot:
 
     during an update   `find_update_failure`. Enough bad slots pause the update or roll it back (`updater.py`), and
                        make the verdict bad.
-    at any other time  `judge_slot`: for a first version, and for one whose update has ended. The verdict is good once
-                       all slots are, and bad while any is.
+    at any other time  `RULES`: for a first version, and for one whose update has ended. The verdict is good once all
+                       slots are, and bad while any is.
+    in a job           `_job_keeps_failing`. Otherwise the verdict is the outcome of the latest run.
 
 A good verdict is not revisited for each task that fails, only if none of the tasks has stayed up. Here a first version
 crashes 25 s after each start:
@@ -24,7 +25,7 @@ from __future__ import annotations
 
 import math
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -33,12 +34,14 @@ from msgspec.structs import replace
 from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.lanes import split_slot
 from swarmpy.manager.orchestrator.modes import desired_states
-from swarmpy.manager.orchestrator.proof import EARLY_S
+from swarmpy.manager.orchestrator.proof import DEFAULT_UPTIME_S, EARLY_S, REPORT_WAIT_S
 from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.policy.baseline import REGRESSION_HINT, is_taking_over
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.failures import all_runs
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
+from swarmpy.model.job import Run
 from swarmpy.model.members import describe_wait
 from swarmpy.model.place import SlotId
 from swarmpy.model.release import DEFAULT_DEADLINE_S
@@ -46,11 +49,11 @@ from swarmpy.model.release_progress import awaits_hook, is_rolling_out, is_updat
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.restart import exited_on_its_own, plan_restart, ready_duration_s, should_restart
 from swarmpy.model.retries import describe_given_up, has_given_up, is_retried
-from swarmpy.model.run_once import has_finished_a_batch, restart_policy
+from swarmpy.model.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
 from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.model.states import RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
-from swarmpy.model.verdict import RECOVERY_WAIT_S, VerdictState, VersionVerdict
+from swarmpy.model.verdict import RECOVERY_WAIT_S, Symptom, VerdictState, VersionVerdict
 from swarmpy.model.wishes import DesiredSlotState
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import human_duration
@@ -66,17 +69,36 @@ PREPARE_GRACE_S: Final = 3600.0
 Images may be large, and the node times out stalled pulls itself.
 """
 _DEPENDENCY_POLL_INTERVAL_S: Final = 2.0
+_STOPPED_RUNNING: Final = "exited with code 0, but the previous version kept running"
 
 
 class Finding(NamedTuple):
-    """The verdict on one slot. A pending one may change at the wall-clock time `due_at` without any event."""
+    """The verdict on one slot.
+
+    A pending one may change at the wall-clock time `due_at` without any event, if its `symptoms` last. With
+    `is_excused`, the slot's problems are not the version's, and their time starts again.
+    """
 
     state: VerdictState
     reason: Reason = Reason.NONE
     text: str = ""
     task: Task | None = None
     due_at: float = math.inf
+    symptoms: tuple[Symptom, ...] = ()
+    is_excused: bool = False
 
+
+class JudgedSlot(NamedTuple):
+    """A slot's tasks, oldest first. `head` stands for the slot, and `last` is the latest that has exited by itself."""
+
+    tasks: Sequence[Task]
+    head: Task
+    last: Task | None
+    is_up: bool
+
+
+Rule = Callable[[ServiceContext, JudgedSlot], Finding | None]
+"""Returns None if the rule does not apply to the slot."""
 
 _GOOD: Final = Finding(VerdictState.GOOD)
 _PENDING: Final = Finding(VerdictState.PENDING)
@@ -85,13 +107,15 @@ _PENDING: Final = Finding(VerdictState.PENDING)
 def needs_findings(context: ServiceContext, *, is_suspect: bool) -> bool:
     """Return whether the verdict depends on the slots. `is_suspect`: a task has failed since the last judgment."""
     service = context.service
+    if service.spec.mode.kind.is_job:  # by default it is retried without a limit, so its run would never fail
+        is_unlimited = service.has_safe_defaults and not service.spec.task.restart.max_attempts
+        return is_unlimited and (run := _judged_run(service)) is not None and run.is_active
     if _is_updating(service):
         return False
-    verdict = service.current_verdict
-    # A service from before verdicts were stored is taken as it is.
-    is_proven = context.now > service.updated_at + DEFAULT_DEADLINE_S if verdict is None else verdict.is_proven
-    if not is_proven or not is_suspect:
-        return not is_proven
+    if (verdict := service.current_verdict) is None or not verdict.is_proven:
+        return True
+    if not is_suspect:
+        return False
     tasks = [task for task in context.tasks() if task.desired_state is not TaskState.REMOVE]
     if half_initialized_tasks(tasks):
         return True
@@ -99,19 +123,19 @@ def needs_findings(context: ServiceContext, *, is_suspect: bool) -> bool:
     return not has_stayed_up and any(not task.is_settled and _has_failed_early(context, task) for task in tasks)
 
 
-def judge_slots(context: ServiceContext, slots: Mapping[SlotId, Sequence[Task]]) -> Iterator[Finding]:
-    """Yield a finding for each slot that should have a task, given the tasks of each slot oldest first."""
+def judge_slots(context: ServiceContext, slots: Mapping[SlotId, Sequence[Task]]) -> Iterator[tuple[SlotId, Finding]]:
+    """Yield each slot that should have a task with its finding, given the tasks of each slot oldest first."""
+    judge = _job_keeps_failing if context.service.spec.mode.kind.is_job else judge_slot
     for place, desired in desired_states(context, slots).items():
         if desired.want is DesiredSlotState.HELD:
-            finding = judge_slot(context, split_slot(context.service, slots.get(place, ())).main)
-            if finding is _GOOD:
-                context.symptoms.clear(place)
-            yield finding
+            yield place, judge(context, split_slot(context.service, slots.get(place, ())).main)
 
 
 def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -> VersionVerdict | None:
-    """Return the verdict on the current version. `findings` is None if `needs_findings` has said so."""
+    """Return the verdict on the current version. `findings` is None if the slots have not been judged."""
     service, stored = context.service, context.service.current_verdict
+    if service.spec.mode.kind.is_job:
+        return _judge_job(context, findings)
     if _is_updating(service):
         if service.update_status.state.is_paused and requested_action(service) is not ReleaseAction.PAUSE:
             reason = Reason.parse(stored.reason) if stored else Reason.NONE
@@ -119,9 +143,9 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
         return _verdict(service, _PENDING, context.now)
     if findings is None:
         return stored
-    if bad := next((one for one in findings if one.state is VerdictState.BAD), None):
+    if bad := _first_bad(findings):
         return _verdict(service, bad, context.now)
-    if all(one.state is VerdictState.GOOD for one in findings):
+    if all(finding.state is VerdictState.GOOD for finding in findings):
         return _verdict(service, _GOOD if findings else Finding(VerdictState.GOOD, Reason.NO_TASKS), context.now)
     # A crash loop is pending again with each start. It stays bad until it has ended, or a dependency has restarted.
     is_bad = stored is not None and stored.state is VerdictState.BAD and stored.reason != Reason.HALF_INITIALIZED
@@ -131,27 +155,13 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
 
 
 def unstored_verdict(context: ServiceContext) -> VersionVerdict:
-    """Return the verdict on a service that has none stored, as below feature level 10."""
+    """Return the verdict on a service for which the swarm's feature level allows no stored one."""
     tasks = sorted(context.tasks(), key=lambda task: (task.place, creation_order(task)))
     slots = {place: list(group) for place, group in groupby(tasks, key=lambda task: task.place)}
-    verdict = judge_version(context, list(judge_slots(context, slots)))
+    findings = judge_slots(context, slots) if needs_findings(context, is_suspect=False) else ()
+    verdict = judge_version(context, [finding for _, finding in findings])
     assert verdict is not None, "findings lead to a verdict"
     return verdict
-
-
-def find_failing_job_task(service: Service, tasks: Iterable[Task], since: float, now: float) -> Task | None:
-    """Return a task of a job's active run that keeps failing, although it has had time to recover after `since`.
-
-    By default a job is retried without a limit, so its run would never fail.
-    """
-    if not service.runs or not service.has_safe_defaults or service.spec.task.restart.max_attempts:
-        return None
-    if now < max(since, service.runs[-1].started_at) + RECOVERY_WAIT_S:
-        return None
-    started = (task for task in tasks if task.iteration == service.iteration and task.state >= TaskState.STARTING)
-    latest = {task.place: task for task in sorted(started, key=creation_order)}
-    failed = (task for task in latest.values() if task.state in (TaskState.FAILED, TaskState.REJECTED))
-    return next((task for task in failed if task.restarts >= MIN_LOOP_RESTARTS and not task.has_program_fault), None)
 
 
 def failed_update(service: Service, status: UpdateStatus, reason: Reason, now: float) -> VersionVerdict:
@@ -181,117 +191,228 @@ def _advice(service: Service) -> str:
     return f"see `swarmpy service logs {shlex.quote(service.name)}`, fix the cause and {retry}"
 
 
+def _first_bad(findings: Iterable[Finding]) -> Finding | None:
+    return next((finding for finding in findings if finding.state is VerdictState.BAD), None)
+
+
+def _judged_run(service: Service) -> Run | None:
+    """Return the run that decides a job's verdict. The runs of a schedule decide nothing."""
+    runs = reversed(service.runs) if service.spec.mode.schedule is None else ()
+    return next((run for run in runs if run.spec_version == service.spec_version), None)
+
+
+def _judge_job(context: ServiceContext, findings: Sequence[Finding] | None) -> VersionVerdict:
+    service, run, stored = context.service, _judged_run(context.service), context.service.current_verdict
+    if run is None or run.state is RunState.COMPLETE:
+        finding = Finding(VerdictState.GOOD, Reason.NO_TASKS if run is None else Reason.NONE)
+    elif not run.is_active:
+        finding = Finding(VerdictState.BAD, Reason.JOB_FAILED, f"{run.message}; {_advice(service)}")
+    elif findings is None and stored is not None:
+        return stored
+    else:
+        finding = _first_bad(findings or ()) or _PENDING
+    return _verdict(service, finding, context.now)
+
+
+def _job_keeps_failing(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
+    service, run = context.service, _judged_run(context.service)
+    last = next((task for task in reversed(tasks) if task.state >= TaskState.STARTING), None)
+    if run is None or last is None or last.restarts < MIN_LOOP_RESTARTS or last.has_program_fault:
+        return _PENDING
+    if last.state in (TaskState.FAILED, TaskState.REJECTED):
+        text = f"task {last.place} keeps failing: {last.exit_reason}; {_advice(service)}"
+        return _once_steady(
+            context, Finding(VerdictState.BAD, Reason.KEEPS_FAILING, text), run.started_at, RECOVERY_WAIT_S
+        )
+    stored, recovers_at = service.current_verdict, _started_at(last) + DEFAULT_UPTIME_S
+    if last.is_wanted and stored is not None and stored.state is VerdictState.BAD and context.now < recovers_at:
+        return Finding(VerdictState.BAD, Reason.KEEPS_FAILING, stored.message, due_at=recovers_at)
+    return _PENDING
+
+
 def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
-    """Judge a slot outside an update, given its tasks oldest first."""
+    """Judge a slot outside an update, given its tasks oldest first.
+
+    The first rule that finds the slot good, bad or excused decides. If none does, it is pending for all of them.
+    """
     if not tasks:
         return _PENDING
-    service = context.service
     wanted = [task for task in tasks if task.is_wanted and not context.is_outdated(task) and not context.is_lost(task)]
     head = next((task for task in reversed(wanted) if task.is_endpoint), (wanted or tasks)[-1])
-    if broken := half_initialized_tasks(tasks):
-        cause = describe_half_initialized(service, broken[0])
-        fix = half_initialized_fix(service, broken[0], broken[0].node_id)
-        return Finding(VerdictState.BAD, Reason.HALF_INITIALIZED, f"{cause}; {fix}")
-    last = head if exited_on_its_own(head) else context.proof.last_exit(head)
-    if head is last and _is_finished(service, head):
-        return _GOOD
-    if has_given_up(head, service.spec.restart) and not is_retried(head, service):
-        text = describe_given_up(service, head.place, head.error or head.desired_reason or head.message)
-        return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, f"{text}; {_advice(service)}")
-    if last is not None and has_finished_a_batch(service, last):
-        return _GOOD
-    if context.awaits_repair(head):
-        context.symptoms.clear(head.place)
-        return _PENDING
-    if wanted and head.is_endpoint and not head.is_initializing and not context.is_on_down_node(head):
-        if _lacks_listener(context, head):
-            return _judge_listener(context, head)
-        due_at = context.proof.stays_up_at(head)
-        return _GOOD if due_at <= context.now else Finding(VerdictState.PENDING, due_at=due_at)
-    if context.dependency_awaits_repair:
-        context.symptoms.clear(head.place)
-        return Finding(VerdictState.PENDING, due_at=context.now + _DEPENDENCY_POLL_INTERVAL_S)
-    finding = _judge_readiness(context, head)
-    if head.state is TaskState.RUNNING:
-        early = _judge_listener(context, head) if _lacks_listener(context, head) else judge_symptom(context, head)
-    elif last is not None and not context.is_outdated(last) and _has_failed_early(context, last):
-        early = _judge_loop(context, last)
-    else:
-        return finding
-    worst = early if early.state is VerdictState.BAD or finding.state is not VerdictState.BAD else finding
-    if worst.state is VerdictState.BAD and worst.task is not None:
-        return worst._replace(text=f"task {worst.task.place}: {worst.text}; {_advice(service)}")
-    return worst._replace(due_at=min(early.due_at, finding.due_at))
+    is_up = bool(wanted) and head.is_endpoint and not head.is_initializing and not context.is_on_down_node(head)
+    slot = JudgedSlot(tasks, head, head if exited_on_its_own(head) else context.proof.last_exit(head), is_up)
+    due_at, symptoms = math.inf, tuple[Symptom, ...]()
+    for finding in filter(None, (rule(context, slot) for rule in RULES)):
+        due_at, symptoms = min(due_at, finding.due_at), (*symptoms, *finding.symptoms)
+        if finding.state is VerdictState.BAD and (task := finding.task) is not None:
+            parts = (f"task {task.place}: {finding.text}", failure_hint(context, task, ()), _advice(context.service))
+            return finding._replace(text="; ".join(filter(None, parts)), symptoms=symptoms)
+        if finding.state is not VerdictState.PENDING or finding.is_excused:
+            return finding._replace(symptoms=symptoms)
+    return Finding(VerdictState.PENDING, due_at=due_at, symptoms=symptoms)
 
 
-def _judge_readiness(context: ServiceContext, head: Task) -> Finding:
-    """Judge a slot by how long it has not been ready. Nodes may still join, so an update's deadline only adds time."""
-    service = context.service
+def _has_half_initialized_data(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    if not (broken := half_initialized_tasks(slot.tasks)):
+        return None
+    cause = describe_half_initialized(context.service, broken[0])
+    fix = half_initialized_fix(context.service, broken[0], broken[0].node_id)
+    return Finding(VerdictState.BAD, Reason.HALF_INITIALIZED, f"{cause}; {fix}")
+
+
+def _has_run_once(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    return _GOOD if slot.head is slot.last and _is_finished(context.service, slot.head) else None
+
+
+def _is_not_restarted(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    service, head = context.service, slot.head
+    if not has_given_up(head, service.spec.restart) or is_retried(head, service):
+        return None
+    text = describe_given_up(service, head.place, head.error or head.desired_reason or head.message)
+    return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, f"{text}; {_advice(service)}")
+
+
+def _has_finished_a_batch(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    return _GOOD if slot.last is not None and has_finished_a_batch(context.service, slot.last) else None
+
+
+def _awaits_repair(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    if context.awaits_repair(slot.head):
+        return Finding(VerdictState.PENDING, is_excused=True)
+    if not slot.is_up and context.dependency_awaits_repair:
+        return Finding(VerdictState.PENDING, due_at=context.now + _DEPENDENCY_POLL_INTERVAL_S, is_excused=True)
+    return None
+
+
+def _cannot_run_its_command(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    last = _early_failure(context, slot)
+    if last is None or last.status_reason not in COMMAND_REASONS or is_retried(last, context.service):
+        return None
+    return Finding(VerdictState.BAD, Reason.parse(last.status_reason), last.exit_reason, last)
+
+
+def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    """A service that takes the place of another one fails as its update would. Any other gets more tries."""
+    if is_taking_over(context.service):
+        finding = find_update_failure(context, slot.tasks)
+        if finding.state is VerdictState.BAD:
+            return finding
+    if (last := _early_failure(context, slot)) is None:
+        return None
+    bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, f"it keeps failing: {last.exit_reason}", last)
+    finding = _once_symptom_lasts(context, bad, last, STEADY_S)
+    is_loop = last.restarts >= MIN_LOOP_RESTARTS and not last.gave_way and _started_at(last) > context.excused_until
+    return finding if is_loop else Finding(VerdictState.PENDING, symptoms=finding.symptoms)
+
+
+def _has_no_listener(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    """A program that serves no port gets more time than its node gave it, because it may only be slow to start."""
+    task, is_elsewhere = slot.head, slot.head.status_reason == Reason.LISTENS_ELSEWHERE
+    if task.state is not TaskState.RUNNING or not _lacks_listener(context, task):
+        return None
+    text = f"task {task.place} {task.describe_unserved_ports()}"
+    bad = Finding(VerdictState.BAD, Reason.LISTENS_ELSEWHERE if is_elsewhere else Reason.PORT_CLOSED, text)
+    limit_s = context.service.spec.release.deadline_s or (STEADY_S if is_elsewhere else DEFAULT_DEADLINE_S)
+    return _once_symptom_lasts(context, bad, task, limit_s)
+
+
+def _looks_broken(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    return judge_symptom(context, slot.head) if slot.head.state is TaskState.RUNNING else None
+
+
+def _stays_up(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    if not slot.is_up or not context.proof.is_working(slot.head) or _lacks_listener(context, slot.head):
+        return None
+    due_at = context.proof.stays_up_at(slot.head)
+    return _GOOD if due_at <= context.now else Finding(VerdictState.PENDING, due_at=due_at)
+
+
+def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    """Nodes may still join, so an update's deadline only adds time."""
+    service, head = context.service, slot.head
+    if slot.is_up and context.proof.is_working(head):
+        return None
     problem = head.readiness_problem or head.error or service.allocation_problem or describe_wait(service)
     if context.is_on_down_node(head):
         problem = context.eviction_reason(head)
-    limit_s, reason = DEFAULT_DEADLINE_S + service.spec.release.deadline_s, Reason.NOT_READY_IN_TIME
     is_preparing = not problem and not head.restarts and head.state < TaskState.RUNNING
-    since = context.symptoms.since(head.place, Reason.NONE if is_preparing else reason, context.now)
-    limit_s += PREPARE_GRACE_S * is_preparing
-    if context.now < since + limit_s:
-        return Finding(VerdictState.PENDING, due_at=since + limit_s)
-    text = ": ".join(filter(None, (f"task {head.place} was not ready within {human_duration(limit_s)}", problem)))
-    return Finding(VerdictState.BAD, reason, f"{text}; see `swarmpy service ps {shlex.quote(service.name)}`")
+    limit_s = DEFAULT_DEADLINE_S + service.spec.release.deadline_s + PREPARE_GRACE_S * is_preparing
+    symptom = context.symptoms.find(head, Reason.NONE if is_preparing else Reason.NOT_READY_IN_TIME, context.now)
+    if context.now < symptom.since + limit_s:
+        return Finding(VerdictState.PENDING, due_at=symptom.since + limit_s, symptoms=(symptom,))
+    cause = ": ".join(filter(None, (f"task {head.place} was not ready within {human_duration(limit_s)}", problem)))
+    return Finding(
+        VerdictState.BAD, Reason.NOT_READY_IN_TIME, f"{cause}; see `swarmpy service ps {shlex.quote(service.name)}`"
+    )
 
 
-def _judge_loop(context: ServiceContext, last: Task) -> Finding:
-    """Judge a slot between two attempts, of which `last` has failed."""
-    if last.status_reason in COMMAND_REASONS and not is_retried(last, context.service):
-        return Finding(VerdictState.BAD, Reason.parse(last.status_reason), last.exit_reason, last)
-    since = context.symptoms.since(last.place, Reason.KEEPS_FAILING, context.now)
-    if last.restarts < MIN_LOOP_RESTARTS or last.gave_way or _started_at(last) <= context.excused_until:
-        return _PENDING
-    bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, f"it keeps failing: {last.exit_reason}", last)
-    return _once_steady(context, bad, since, STEADY_S)
+RULES: Final[Sequence[Rule]] = (
+    _has_half_initialized_data,
+    _has_run_once,
+    _is_not_restarted,
+    _has_finished_a_batch,
+    _awaits_repair,
+    _cannot_run_its_command,
+    _exits_early,
+    _has_no_listener,
+    _looks_broken,
+    _stays_up,
+    _is_not_ready,
+)
+"""The rules for a slot, in the order of the table in docs/reference/verdicts.md."""
+
+
+def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:
+    """Return the task that has failed early, if the slot is between two attempts."""
+    last = slot.last
+    if slot.head.state is TaskState.RUNNING or last is None or context.is_outdated(last):
+        return None
+    return last if _has_failed_early(context, last) else None
 
 
 def _lacks_listener(context: ServiceContext, task: Task) -> bool:
-    """Return whether a task serves none of its ports, or of its routes, although clients are meant to reach it.
-
-    A worker may have a port that it has never used. That is accepted for a service that had it before its last change,
-    unless a version before the task's has served the port.
-    """
+    """Return whether a task serves none of its ports, or of its routes, although clients are meant to reach it."""
     service, spec = context.service, context.service.spec
     is_elsewhere = task.status_reason == Reason.LISTENS_ELSEWHERE
+    if not task.closed_ports or service.allows_regressions:
+        return False
     routed = {TargetPort(route.port) for route in spec.routes} if service.has_safe_defaults else set()
-    needed = routed or {one.target_port for one in task.host_ports}
+    needed = routed or {port.target_port for port in task.host_ports}
     is_closed = task.serves_no_port or (is_elsewhere and needed <= {*task.closed_ports})
     if not is_closed or not (spec.routes or any(port.publish for port in spec.endpoint.ports)):
         return False
-    if service.has_safe_defaults and (is_elsewhere or spec.routes):
-        return True
+    is_mistake = service.has_safe_defaults and (is_elsewhere or bool(spec.routes))
+    return is_mistake or not _has_unused_ports(context, task)
+
+
+def _has_unused_ports(context: ServiceContext, task: Task) -> bool:
+    """Return whether a task's ports were closed before the service's last change too, as those of a worker may be."""
+    service = context.service
     if any(context.first_served_by.get(port, math.inf) < task.spec_version for port in task.closed_ports):
-        return True
+        return False
     had_ports = service.previous_spec is not None and bool(service.previous_spec.endpoint.ports)
-    return task.created_at >= service.updated_at and not (had_ports and not context.proof.served_ports)
-
-
-def _judge_listener(context: ServiceContext, task: Task) -> Finding:
-    """Give a program that serves no port more time than its node did, because it may only be slow to start."""
-    service, is_elsewhere = context.service, task.status_reason == Reason.LISTENS_ELSEWHERE
-    text = f"task {task.place} {task.describe_unserved_ports()}"
-    bad = Finding(VerdictState.BAD, Reason.LISTENS_ELSEWHERE if is_elsewhere else Reason.PORT_CLOSED, text)
-    limit_s = service.spec.release.deadline_s or (STEADY_S if is_elsewhere else DEFAULT_DEADLINE_S)
-    return _once_steady(context, bad, context.symptoms.since(task.place, bad.reason, context.now, task.id), limit_s)
+    return task.created_at < service.updated_at or (had_ports and not context.proof.served_ports)
 
 
 def judge_symptom(context: ServiceContext, task: Task) -> Finding:
-    """Judge a running task that fails its HTTP probe, or listens elsewhere than its predecessor.
+    """Judge a running task that fails its smoke test, or listens elsewhere than its predecessor.
 
     Any other task that is not ready may only be slow. It keeps its deadline, as do all if the user has set one.
     """
-    service = context.service
-    if not context.proof.looks_broken(task) or service.spec.release.deadline_s or not service.has_safe_defaults:
+    service, proof = context.service, context.proof
+    if not proof.looks_broken(task) or service.spec.release.deadline_s or not service.has_safe_defaults:
         return _PENDING
-    bad = Finding(VerdictState.BAD, Reason.parse(task.status_reason), task.readiness_problem, task)
-    limit_s = STEADY_PROBE_S if bad.reason is Reason.SMOKE_TEST_FAILED else STEADY_S
-    return _once_steady(context, bad, context.symptoms.since(task.place, bad.reason, context.now, task.id), limit_s)
+    is_elsewhere = proof.listens_elsewhere(task)
+    reason = Reason.LISTENS_ELSEWHERE if is_elsewhere else Reason.SMOKE_TEST_FAILED
+    bad = Finding(VerdictState.BAD, reason, task.readiness_problem or proof.loopback_problem(task), task)
+    return _once_symptom_lasts(context, bad, task, STEADY_S if is_elsewhere else STEADY_PROBE_S)
+
+
+def _once_symptom_lasts(context: ServiceContext, bad: Finding, task: Task, limit_s: float) -> Finding:
+    symptom = context.symptoms.find(task, bad.reason, context.now)
+    # The task may have recovered while there was no leader, and its node may have yet to report that.
+    since = max(symptom.since, context.since + REPORT_WAIT_S - limit_s)
+    return _once_steady(context, bad, since, limit_s)._replace(symptoms=(symptom,))
 
 
 def _once_steady(context: ServiceContext, bad: Finding, since: float, limit_s: float) -> Finding:
@@ -318,7 +439,8 @@ def find_update_failure(context: ServiceContext, tasks: Iterable[Task]) -> Findi
         elif not task.ready_since or ready_duration_s(task) <= context.proof.min_uptime_s(task):
             if not _gets_another_try(context, task):
                 reason = Reason.parse(task.status_reason) or Reason.EXITED_EARLY
-                return Finding(VerdictState.BAD, reason, task.error or task.message, task)
+                text = _STOPPED_RUNNING if _has_stopped_running(service, task) else task.error or task.message
+                return Finding(VerdictState.BAD, reason, text, task)
             finding = Finding(VerdictState.PENDING, task=task)
     return finding
 
@@ -334,9 +456,21 @@ def _gets_another_try(context: ServiceContext, task: Task) -> bool:
     return is_first or (bool(context.service.stack) and _started_at(task) <= max(context.excused_until, context.since))
 
 
-def overlap_hint(service: Service, failed: Task, tasks: Iterable[Task]) -> str:
+def _has_stopped_running(service: Service, task: Task) -> bool:
+    return task.state is TaskState.COMPLETE and must_keep_running(service) and may_run_once(service)
+
+
+def failure_hint(context: ServiceContext, failed: Task, tasks: Iterable[Task]) -> str:
+    """Return advice for a task that has failed, or is about to; empty if its logs are the place to look."""
+    service = context.service
+    if failed.status_reason == Reason.SMOKE_TEST_FAILED or _has_stopped_running(service, failed):
+        return REGRESSION_HINT
+    return "" if context.proof.loopback_problem(failed) else _overlap_hint(service, failed, tasks)
+
+
+def _overlap_hint(service: Service, failed: Task, tasks: Iterable[Task]) -> str:
     """Return advice for a single replica that has failed while its predecessor ran, as one that takes a lock does."""
-    other_causes = (*COMMAND_REASONS, Reason.SMOKE_TEST_FAILED, Reason.LISTENS_ELSEWHERE)
+    other_causes = (*COMMAND_REASONS, Reason.LISTENS_ELSEWHERE)
     has_run = failed.state is not TaskState.REJECTED and failed.status_reason not in other_causes
     overlaps = any(task.is_endpoint and task.spec_version != failed.spec_version for task in tasks)
     if (

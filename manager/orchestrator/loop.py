@@ -15,9 +15,9 @@ import structlog
 from swarmpy.clock import Clock, ClockJumpDetector, next_poll_time_s
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.orchestrator.actions import Action, SlotActions
-from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
+from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply, with_outcomes
 from swarmpy.manager.orchestrator.history import creation_order, tasks_in_slot
-from swarmpy.manager.orchestrator.judge import failed_update, judge_slots, judge_version, needs_findings
+from swarmpy.manager.orchestrator.judge import Finding, failed_update, judge_slots, judge_version, needs_findings
 from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import desired_state
 from swarmpy.manager.orchestrator.planner import SlotReconcileResult, reconcile_slot, reconcile_slots, vacate_slot
@@ -39,7 +39,7 @@ from swarmpy.model.place import SlotId
 from swarmpy.model.service import MemberWait, Service
 from swarmpy.model.states import NodeState, UpdateState
 from swarmpy.model.task import Task
-from swarmpy.model.verdict import VersionVerdict
+from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.model.wishes import DesiredSlot, DesiredSlotState
 
@@ -183,14 +183,16 @@ class Orchestrator:
         is_suspect = service.id in queue.suspects
         queue.suspects.discard(service.id)
         queue.judging.discard(service.id)
-        if service.spec.mode.kind.is_job or cluster_level(view) < features.VERDICTS:
+        level = cluster_level(view)
+        if level < (features.ALL_VERDICTS if service.spec.mode.kind.is_job else features.VERDICTS):
             return None
         status, release = step.status or service.update_status, step.release or service.release
         if step.failure:
             return failed_update(service, status, step.failure, now)
         if status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):  # an abort changes no verdict
             return None
-        context = self._context(msgspec.structs.replace(service, update_status=status, release=release))
+        runs = with_outcomes(service.runs, step.ended)
+        context = self._context(msgspec.structs.replace(service, update_status=status, release=release, runs=runs))
         findings, due_at = None, math.inf
         if needs_findings(context, is_suspect=is_suspect):
             was_good = service.current_verdict is None or service.current_verdict.is_proven
@@ -198,15 +200,26 @@ class Orchestrator:
             pause_s = count / _JUDGED_TASKS_PER_S if count > _YIELD_EVERY and not was_good else 0.0
             due_at = self._judged_at.get(service.id, 0.0) + pause_s
             if now >= due_at:
-                slots = await self._tasks_by_slot(service.id)
-                findings = [one async for one in _iter_yielding(judge_slots(context, slots))]
-                due_at = min((one.due_at for one in findings), default=math.inf)
+                findings = await self._judge_slots(context)
+                due_at = min((finding.due_at for finding in findings), default=math.inf)
                 self._judged_at[service.id] = now
         verdict = judge_version(context, findings)
         if findings is not None and verdict is not None and not verdict.is_proven:
             queue.judging.add(service.id)
         queue.timers.set((service.id, VERDICT), due_at)
+        if verdict is not None and verdict.state is VerdictState.PENDING and level >= features.ALL_VERDICTS:
+            verdict = msgspec.structs.replace(verdict, symptoms=context.symptoms.oldest())
         return None if verdict == service.verdict else verdict
+
+    async def _judge_slots(self, context: ServiceContext) -> list[Finding]:
+        """Judge each slot of a service, and record its symptoms."""
+        findings = []
+        async for place, finding in _iter_yielding(judge_slots(context, await self._tasks_by_slot(context.service.id))):
+            context.symptoms.record(finding.symptoms)
+            if finding.state is VerdictState.GOOD or finding.is_excused:
+                context.symptoms.clear(place)
+            findings.append(finding)
+        return findings
 
     def _member_guard(self, context: ServiceContext) -> MemberGuard | None:
         """Return the guard for a service with members. Until all managers can override a wait, there is none."""
@@ -280,7 +293,8 @@ class Orchestrator:
     def _context(self, service: Service) -> ServiceContext:
         symptoms = self._symptoms.get(service.id)
         if symptoms is None or symptoms.updated_at != service.updated_at:
-            symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at)
+            stored = () if (verdict := service.current_verdict) is None else verdict.symptoms
+            symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at, stored)
         view, now = self._store.view, self._clock.now()
         return stored_context(view, service, now, self._since, symptoms, self._is_silent, self._is_failing_requests)
 

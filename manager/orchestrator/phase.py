@@ -8,14 +8,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from swarmpy.manager.orchestrator.judge import Finding, find_update_failure, overlap_hint, prepare_grace_s
+from swarmpy.manager.orchestrator.judge import Finding, failure_hint, find_update_failure, prepare_grace_s
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free, needs_space
 from swarmpy.model.absence import TaskFate
 from swarmpy.model.retries import is_retried
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.verdict import Symptom, VerdictState
 from swarmpy.reasons import Reason
 
 
@@ -52,7 +52,7 @@ class SlotUpdateStatus:
     `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready, and `is_kept` for the one whose
     task waits for the proof. `proves_at` is set while the task of an unproven version works; see `proof.py`.
     `needs_space` is set if the slot waits for the tasks of other slots to free a full disk. `reason` is that of a
-    failure, and `hint` is advice for it. At `due_at` the slot may fail without any event.
+    failure, and `hint` is advice for it. At `due_at` the slot may fail without any event, if its `symptoms` last.
     """
 
     phase: SlotUpdatePhase
@@ -66,6 +66,7 @@ class SlotUpdateStatus:
     reason: Reason = Reason.NONE
     hint: str = ""
     due_at: float = math.inf
+    symptoms: tuple[Symptom, ...] = ()
 
 
 STEADY: Final = SlotUpdateStatus(SlotUpdatePhase.STEADY)
@@ -78,15 +79,15 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     is_in_rollout = context.is_in_rollout(tasks[-1])
     finding = find_update_failure(context, [one for one in tasks if is_in_rollout and _belongs_to_update(context, one)])
     if (task := finding.task) is not None and finding.state is VerdictState.BAD:
-        hint = overlap_hint(context.service, task, tasks)
+        hint = failure_hint(context, task, tasks)
         return SlotUpdateStatus(
             SlotUpdatePhase.FAILED, task.id, task.status_at, finding.text, reason=finding.reason, hint=hint
         )
     status = _progress(context, tasks, finding)
     if status.phase is not SlotUpdatePhase.SWITCHING:
         return status
-    hint = overlap_hint(context.service, tasks[-1], tasks) if tasks[-1].state is TaskState.RUNNING else ""
-    return replace(status, hint=hint, due_at=finding.due_at)
+    hint = failure_hint(context, tasks[-1], tasks) if tasks[-1].state is TaskState.RUNNING else ""
+    return replace(status, hint=hint, due_at=finding.due_at, symptoms=finding.symptoms)
 
 
 def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) -> SlotUpdateStatus:
@@ -126,8 +127,9 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, math.inf, head.readiness_problem)
     if not wanted_tasks and head is not finding.task:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.status_at)
+    problem = head.readiness_problem or context.proof.loopback_problem(head)
     if before and _was_lost_while_serving(context, before[-1]) and context.proof.prolongs_outage(head):
-        note = f"{head.readiness_problem}; the node of the last old task is down"
+        note = f"{problem}; the node of the last old task is down"
         return SlotUpdateStatus(
             SlotUpdatePhase.FAILED, head.id, head.status_at, note, reason=Reason.parse(head.status_reason)
         )
@@ -141,7 +143,7 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
         # No older task is serving, so the predecessors had to stop first. Allow for their stop grace period.
         since += context.stop_timeout_s(task for task in tasks if task.desired_reason)
     is_blocked = len(wanted_tasks) == 1 and needs_space(context, head)
-    return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, head.readiness_problem, needs_space=is_blocked)
+    return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, problem, needs_space=is_blocked)
 
 
 def _was_lost_while_serving(context: ServiceContext, task: Task) -> bool:

@@ -93,7 +93,9 @@ class UpdateProgressTracker:
             _wake(plan, self._canaries.put(context, place, plan.preview(lanes.canaries)))
             return
         status = slot_update_status(context, plan.preview(lanes.main))
-        _wake(plan, math.inf if status is None else status.due_at)
+        if status is not None:
+            context.symptoms.record(status.symptoms)
+            _wake(plan, status.due_at)
         if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, lanes.main)):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(place, status, context.now)

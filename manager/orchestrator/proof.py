@@ -1,8 +1,8 @@
 """The proof that an update's new version works, before which the last task of the old version keeps serving. Pure.
 
-A new task proves its version by being ready for the monitor period, and by listening on every port that the old version
-served. Nothing records that: it is read from the tasks, so a new leader reaches the same verdict. Here two replicas
-are updated start-first to a version that crashes 7 s after its start:
+A new task proves its version by being ready for the monitor period, and by listening where the old version did
+(`manager/policy/baseline.py`). The proof is read from the tasks, so a new leader reaches the same verdict. Here two
+replicas are updated start-first to a version that crashes 7 s after its start:
 
     time  slot 1             slot 2
      0    old, new starts    old
@@ -21,6 +21,8 @@ from functools import cached_property
 from itertools import chain
 from typing import Final
 
+from swarmpy.manager.policy.baseline import has_moved_to_loopback, is_taking_over, loopback_problem
+from swarmpy.manager.policy.served_ports import required_ports, served_by_task
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
 from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.endpoints import TargetPort
@@ -45,11 +47,12 @@ EARLY_S: Final = 60.0
 
 _RETRY_UPTIME_S: Final = 5.0
 _LIFETIME_FACTOR: Final = 1.5
-_REPORT_WAIT_S: Final = 5.0
+REPORT_WAIT_S: Final = 5.0
 """How long a new leader gives the nodes to report, before it trusts the stored status of a new task."""
 _SILENCE_RECHECK_S: Final = 1.0
 """A heartbeat changes no row, so nothing else would wake the orchestrator."""
 _FAILURES: Final = (TaskState.FAILED, TaskState.REJECTED)
+_OTHER_LISTENERS: Final = (Reason.LISTENS_ELSEWHERE, Reason.AWAITS_EXPOSED_PORT)
 _DEFAULT_MONITOR_S: Final = UpdateConfig().monitor_s
 
 
@@ -88,7 +91,7 @@ class VersionProof:
         self._tasks, self._is_old, self._get_served_ports = tasks, is_old, served_ports
         self._is_previous, self._is_leaving, self._slot_tasks = is_previous, is_leaving, slot_tasks
         self._lost_tasks, self._is_silent = lost_tasks, is_silent
-        self._is_needed = is_trying_new_version(service)
+        self._is_needed = is_trying_new_version(service) or is_taking_over(service)
 
     @cached_property
     def served_ports(self) -> Set[TargetPort]:
@@ -131,18 +134,24 @@ class VersionProof:
         return max(
             self._end(task, task.ready_since, monitor_s),
             self._end(task, task.ready_since if task.restarts else task.status_at, self.min_uptime_s(task)),
-            self._since + min(monitor_s, _REPORT_WAIT_S) if task.created_at < self._since <= self._now else 0.0,
+            self._since + min(monitor_s, REPORT_WAIT_S) if task.created_at < self._since <= self._now else 0.0,
         )
 
     def lost_ports(self, task: Task) -> list[TargetPort]:
-        """Return the ports that the previous version served, and on which this new task does not listen."""
+        """Return the ports that the previous version served, and on which this new task must listen but does not."""
         if not task.closed_ports or not self._is_needed or self._is_old(task):
             return []
-        return [port for port in task.closed_ports if port in self.served_ports]
+        lost = [port for port in task.closed_ports if port in self.served_ports]
+        is_astray = task.status_reason in _OTHER_LISTENERS and not served_by_task(task, {})
+        return lost if is_astray else required_ports(self._service, lost)
+
+    def loopback_problem(self, task: Task) -> str:
+        """Return the problem of a new task that listens only on loopback, unlike the previous version."""
+        return loopback_problem(self._service, task) if self._is_needed else ""
 
     def is_working(self, task: Task) -> bool:
         """Return whether a task is ready, and can replace one of the previous version."""
-        return task.is_endpoint and not self.lost_ports(task)
+        return task.is_endpoint and not self.lost_ports(task) and not self.loopback_problem(task)
 
     def proves_at(self, task: Task) -> float:
         """Return the wall-clock time at which a working task proves its version; 0 if that needs no proof."""
@@ -175,10 +184,14 @@ class VersionProof:
         # A task that becomes ready from now on needs at least the monitor period.
         return min(self._replaceable_at(old), self._now + max(policy.monitor_s, 1.0))
 
-    def looks_broken(self, task: Task) -> bool:
-        """Return whether a new task fails its HTTP probe or listens on a wrong port, and so is not just slow."""
+    def listens_elsewhere(self, task: Task) -> bool:
+        """Return whether a new task listens on another port or address than the previous version did."""
         is_on_wrong_port = task.status_reason == Reason.LISTENS_ELSEWHERE and bool(self.lost_ports(task))
-        return is_on_wrong_port or (task.status_reason == Reason.SMOKE_TEST_FAILED and not task.ready)
+        return is_on_wrong_port or (self._is_needed and has_moved_to_loopback(self._service, task))
+
+    def looks_broken(self, task: Task) -> bool:
+        """Return whether a new task fails its smoke test or listens elsewhere, and so is not just slow."""
+        return self.listens_elsewhere(task) or (task.status_reason == Reason.SMOKE_TEST_FAILED and not task.ready)
 
     def prolongs_outage(self, task: Task) -> bool:
         """Return whether a new task looks broken, while a rollback could end an outage."""

@@ -1,57 +1,82 @@
 """How long a service's slots have had their problems, and whether a dependency's restart may explain them. Pure.
 
-A task's status says what is wrong, but not since when. The leader therefore times what it sees. A new leader starts
-again, which can only delay a bad verdict.
+A task's status says what is wrong, but not since when. The leader therefore times what the judge finds, and stores the
+oldest symptom of each kind with the verdict. A new leader continues from those. It starts the others again, which can
+only delay a bad verdict, and also the deadlines, because a task can make no progress while there is no leader.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Collection, Iterable
 from typing import Final
 
+from swarmpy.manager.policy.baseline import has_moved_to_loopback
 from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import Symptom
 from swarmpy.reasons import Reason
 
 _MAX_DEPENDENCY_RESTARTS: Final = 1
 """A service that restarts more often is failing itself. Two such services must not excuse each other."""
+_DEADLINES: Final = (Reason.NONE, Reason.NOT_READY_IN_TIME)
 
 
 class SymptomLog:
-    """What this leader has seen since a service's change at `updated_at`. Times are wall-clock seconds.
+    """The symptoms that have been seen since a service's change at `updated_at`. Times are wall-clock seconds.
 
     Args:
-        is_backdated: count every problem from the change, for a reader that has not been watching.
+        stored: the symptoms in the service's verdict.
+        is_backdated: count a problem from the start of its task, for a reader that has not been watching.
 
     Attributes:
         excused_until: the latest time at which a dependency was restarting.
     """
 
-    def __init__(self, updated_at: float, *, is_backdated: bool = False) -> None:
+    def __init__(self, updated_at: float, stored: Iterable[Symptom] = (), *, is_backdated: bool = False) -> None:
         self.updated_at, self._is_backdated = updated_at, is_backdated
         self.excused_until = 0.0
-        self._seen: dict[SlotId, dict[Reason, tuple[str, float]]] = {}
+        self._seen: defaultdict[str, dict[SlotId, Symptom]] = defaultdict(dict)
+        self.record(stored)
 
-    def since(self, place: SlotId, reason: Reason, now: float, task_id: str = "") -> float:
-        """Record a problem of a slot, or of one task in it, and return when it was first seen."""
-        seen = self._seen.setdefault(place, {})
-        if reason not in seen or seen[reason][0] != task_id:
-            seen[reason] = task_id, self.updated_at if self._is_backdated else now
-        return seen[reason][1]
+    def find(self, task: Task, reason: Reason, now: float) -> Symptom:
+        """Return a symptom of a task or of its slot, with the time at which it was first seen; `now` if it is new."""
+        is_loop = reason is Reason.KEEPS_FAILING
+        task_id = "" if is_loop or reason in _DEADLINES else task.id
+        known = self._seen[reason].get(task.place)
+        if known is not None and known.task_id == task_id and known.since <= now:
+            return known
+        since = max(self.updated_at, 0.0 if is_loop else task.created_at) if self._is_backdated else now
+        return Symptom(reason.value, since, task_id, task.slot, task.pinned_to)
+
+    def record(self, symptoms: Iterable[Symptom]) -> None:
+        for symptom in symptoms:
+            self._seen[symptom.reason][SlotId(symptom.slot, symptom.node_id)] = symptom
 
     def clear(self, place: SlotId) -> None:
-        self._seen.pop(place, None)
+        for slots in self._seen.values():
+            slots.pop(place, None)
+
+    def oldest(self) -> tuple[Symptom, ...]:
+        """Return the symptoms to store: the oldest for each reason."""
+        kinds = (slots for reason, slots in sorted(self._seen.items()) if slots and reason not in _DEADLINES)
+        return tuple(min(slots.values(), key=lambda symptom: symptom.since) for slots in kinds)
 
 
-def restarting_until(service: Service, tasks: Collection[Task], now: float) -> float:
+def restarting_until(service: Service, tasks: Collection[Task], now: float, *, will_listen: bool = False) -> float:
     """Return when a server last came up, or `now` while it is starting; 0 if it is no server, or is failing.
 
     Specs do not record `depends_on`, and many files omit it, so every server of a stack counts as a dependency.
+
+    Args:
+        will_listen: expect a service without a check to listen, even if none of its tasks has.
     """
     spec = service.spec
-    has_listened = any(task.has_listened or task.is_initializing for task in tasks)
+    will_listen = will_listen or (service.baseline is not None and service.baseline.has_listened)
+    has_check = bool(spec.task.container.healthcheck or spec.task.container.readiness)
+    has_listened = (will_listen and not has_check) or any(task.has_listened or task.is_initializing for task in tasks)
     has_ports = bool(spec.routes or spec.endpoint.ports)
     if spec.mode.kind.is_job or not (has_listened or has_ports or spec.task.container.healthcheck):
         return 0.0
@@ -65,6 +90,7 @@ def restarting_until(service: Service, tasks: Collection[Task], now: float) -> f
         task.restarts <= _MAX_DEPENDENCY_RESTARTS
         and not task.pending_reason
         and task.status_reason not in (Reason.SMOKE_TEST_FAILED, Reason.LISTENS_ELSEWHERE)
+        and not has_moved_to_loopback(service, task)
         and now < task.created_at + progress_deadline_s(service)
         for task in wanted
     )

@@ -13,28 +13,30 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.manager.policy.baseline import is_unmonitored
 from swarmpy.manager.policy.port_moves import aliases_by_version
+from swarmpy.manager.policy.served_ports import required_ports
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import PortHistory, PublishMode, SmokeTest, TargetPort, Transport
 from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.route import TlsMode
+from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
 from swarmpy.model.urls import NON_HTTP_PORTS, is_web_port
 
 MAX_PROBATION_S: Final = 5.0
-_NO_MONITORING_S: Final = 0.001
-"""The shortest monitor period of a stack file, in which 0 selects the default."""
 _MAX_TASKS: Final = 500
 """In a larger service one bad task gets few requests, and a scan of all tasks for each new one would be slow."""
 
 
 def with_probation(view: StoreView, service: Service, task: Task, history: PortHistory) -> PortHistory:
     """Return a task's port history with the terms of its probation, if it has one."""
+    served = () if service.allows_regressions else tuple(required_ports(service, history.served)) or history.served
+    history = replace(history, served=served)
     is_first = service.spec_version == 1 and not (service.verdict and service.verdict.is_proven)
     if not (is_first or is_trying_new_version(service)) or task.spec_version != service.spec_version:
         return history
@@ -52,12 +54,12 @@ def with_probation(view: StoreView, service: Service, task: Task, history: PortH
 def excused_tasks(view: StoreView, commit: Commit) -> Iterator[Task]:
     """Yield the tasks whose smoke test only warns since this commit. A change of that setting replaces no task."""
     for change in commit.changes_to(SERVICES):
-        if change.before and change.after and _only_warns(change.after.spec) and not _only_warns(change.before.spec):
+        if change.before and change.after and _only_warns(change.after) and not _only_warns(change.before):
             yield from (one for one in view.find(TASKS, "service_id", change.id) if one.is_wanted and not one.ready)
 
 
-def _only_warns(spec: ServiceSpec) -> bool:
-    return spec.update.monitor_s <= _NO_MONITORING_S
+def _only_warns(service: Service) -> bool:
+    return service.allows_regressions or is_unmonitored(service.spec)
 
 
 def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], reference: Task | None) -> SmokeTest | None:
@@ -65,7 +67,7 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     spec = service.effective_spec
     is_judged_by_traffic = service.spec_version > 1 and spec.release.has_limits
     is_default = service.has_safe_defaults and spec.omitted is not None and not spec.mode.kind.is_job
-    test = _first_entry_point(spec) if is_default and not is_judged_by_traffic else None
+    test = first_request(spec) if is_default and not is_judged_by_traffic else None
     if test is None:
         return None
     newest_first = sorted(tasks, key=lambda one: one.created_at, reverse=True)
@@ -73,7 +75,8 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
         one.http_status if one.ready_since and one.spec_version != service.spec_version else one.previous_http_status
         for one in newest_first
     )
-    test = replace(test, previous_status=next(filter(None, statuses), 0), only_warns=_only_warns(spec))
+    previous_status = next(filter(None, statuses), service.baseline.http_status if service.baseline else 0)
+    test = replace(test, previous_status=previous_status, only_warns=_only_warns(service))
     if reference is None:
         return test
     target, node = TargetPort(test.port), view.get(NODES, reference.node_id)
@@ -84,24 +87,40 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     return replace(test, reference_address=port.reached_at(node.data_addr), reference_port=port.port)
 
 
-def _first_entry_point(spec: ServiceSpec) -> SmokeTest | None:
+def first_request(spec: ServiceSpec) -> SmokeTest | None:
     """Return a request that a client could send. Ports that expect TLS or a PROXY header are left alone.
 
     So are those that may belong to a database or a broker: Redis logs an HTTP request as an attack.
     """
-    has_header = {port.target for port in spec.endpoint.ports if port.proxy_protocol}
-    skipped = has_header | {route.port for route in spec.routes if route.backend_tls}
-    tests = []
-    for route in spec.routes:
-        path, prefix = ("/", route.path.rstrip("/")) if route.strip_prefix else (route.path, "")
-        scheme = "http" if route.tls is TlsMode.OFF else "https"
-        tests.append(
-            SmokeTest(route.port, route.host.replace("*", "www"), path, scheme=scheme, prefix=prefix, is_http=True)
-        )
+    tests = list(map(_route_request, spec.routes))
     ports = [port for port in spec.endpoint.ports if port.transport is Transport.TCP]
     ingress = [port for port in ports if port.publish and port.mode is PublishMode.INGRESS]
     tests += (SmokeTest(port.target, is_http=True) for port in ingress if is_web_port(port))
     if not writable_mounts(spec.task):
         tests += (SmokeTest(port.target) for port in ingress if port.target not in NON_HTTP_PORTS)
     tests += (SmokeTest(port.target) for port in ports if is_web_port(port))  # as behind the user's own proxy
+    skipped = _wrapped_ports(spec)
     return next((test for test in tests if test.port not in skipped), None)
+
+
+def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
+    """Return a request for each route and published TCP port, by its name. Send it only if it `is_http`."""
+    tests = {f"route {route.address}": _route_request(route) for route in spec.routes if not route.maintenance}
+    for port in spec.endpoint.ports:
+        if port.publish and port.transport is Transport.TCP:
+            name = f"published port {port.published}" if port.published else f"port {port.target} of {spec.name}"
+            tests[name] = SmokeTest(port.target, is_http=is_web_port(port))
+    skipped = _wrapped_ports(spec)
+    return {name: replace(test, is_http=False) if test.port in skipped else test for name, test in tests.items()}
+
+
+def _route_request(route: RouteSpec) -> SmokeTest:
+    path, prefix = ("/", route.path.rstrip("/")) if route.strip_prefix else (route.path, "")
+    scheme = "http" if route.tls is TlsMode.OFF else "https"
+    return SmokeTest(route.port, route.host.replace("*", "www"), path, scheme=scheme, prefix=prefix, is_http=True)
+
+
+def _wrapped_ports(spec: ServiceSpec) -> set[int]:
+    """Return the target ports that expect TLS or a PROXY header."""
+    has_header = {port.target for port in spec.endpoint.ports if port.proxy_protocol}
+    return has_header | {route.port for route in spec.routes if route.backend_tls}

@@ -26,15 +26,15 @@ def traffic_settings(service: Service | None) -> tuple[object, ...] | None:
     if service is None:
         return None
     release, is_analyzed = service.release, is_under_analysis(service)
-    if not (release.unpromoted_versions or release.min_serving_version or is_analyzed):
+    if not (release.unpromoted_versions or release.min_serving_version or is_analyzed or service.is_out_of_traffic):
         return None
     versions = (service.spec_version, release.unpromoted_versions, release.min_serving_version)
-    return versions, is_analyzed, service.spec.release
+    return versions, is_analyzed, service.spec.release, service.is_out_of_traffic
 
 
 def release_backend(service: Service, task: Task, backend: Backend) -> Backend | None:
-    """Return a task's backend with its part in the service's release, or None if the release has retired the task."""
-    if is_retired(service, task):
+    """Return a task's backend with its part in the service's release, or None if the task is to get no traffic."""
+    if service.is_out_of_traffic or is_retired(service, task):
         return None
     policy = service.spec.release
     if is_canary(service, task):

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from swarmpy.manager.store.tables import STACK_DEPLOYS
+from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.model.restore_point import RestorePoint
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState
 from swarmpy.model.volume_transfer import TransferStep
 
 
@@ -33,8 +34,20 @@ def retried_point(view: StoreView, stack: str, names: Collection[str]) -> Restor
         if deploy.restore is not None and deploy.restore.step is TransferStep.STARTING:
             return None
         if (point := _point_of(deploy)) is not None and any(name in names for name in point.updated):
-            return None if deploy.result is DeployResult.SUCCEEDED else point
+            return None if deploy.result is DeployResult.SUCCEEDED or _has_recovered(view, deploy) else point
     return None
+
+
+def _has_recovered(view: StoreView, deploy: StackDeploy) -> bool:
+    """Return whether a failed deploy had made all its changes, and its versions have become good since."""
+    if deploy.result is not DeployResult.FAILED or not deploy.is_submitted:
+        return False
+    verdicts = {service.name: service.verdict for service in view.find(SERVICES, "stack", deploy.stack)}
+    judged = ((entry, verdicts.get(entry.name)) for entry in deploy.services)
+    return all(
+        verdict is not None and (verdict.spec_version, verdict.state) == (entry.spec_version, VerdictState.GOOD)
+        for entry, verdict in judged
+    )
 
 
 def pinned_backups(view: StoreView, volumes: Collection[str]) -> Iterator[str]:

@@ -24,7 +24,7 @@ def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator
         service = view.get(SERVICES, route.service_id)
         assert service is not None, "a route belongs to a service"
         if route.service_id not in serving:
-            serving[route.service_id] = list(_serving_tasks(view, service))
+            serving[route.service_id] = list(serving_tasks(view, service))
         target = TargetPort(route.spec.port)
         chosen = ((task, aliases.get(target, target)) for task, aliases in serving[route.service_id])
         ports = [port.port for task, port in chosen if _listens_on(task, port)]
@@ -45,7 +45,8 @@ def _firewall_problems(view: StoreView, node_ids: Iterable[str]) -> dict[str, st
     return {node.name: "; ".join(problems) for node in nodes if (problems := node.description.firewall_problems)}
 
 
-def _serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, PortAliases]]:
+def serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, PortAliases]]:
+    """Yield the tasks that load balancers know, each with the aliases of its ports."""
     aliases = aliases_by_version(view, service)
     for task in view.find(TASKS, "service_id", service.id):
         node = view.get(NODES, task.node_id) if task.is_discoverable else None

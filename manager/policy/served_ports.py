@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
@@ -18,8 +20,25 @@ def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:
     return [*served, *(target for target, own in aliases.items() if own in served)]
 
 
+def required_ports(service: Service, ports: Iterable[TargetPort]) -> list[TargetPort]:
+    """Return those of a predecessor's ports that a task must serve, even if it serves others.
+
+    With the safe defaults, a version may drop a port that is neither routed nor published, such as one for metrics.
+    """
+    spec = service.spec
+    if not service.has_safe_defaults or spec.omitted is None:
+        return list(ports)
+    required = {TargetPort(port.target, port.transport) for port in spec.endpoint.ports if port.publish}
+    required.update(TargetPort(route.port) for route in spec.routes)
+    return [port for port in ports if port in required]
+
+
 def previously_served_ports(view: StoreView, service: Service) -> set[TargetPort]:
     """Return the ports of the older tasks that are serving, and of those with the template that a rollback restores."""
+    if service.allows_regressions:
+        return set()
+    if service.spec_version == 1:  # it may have taken over another service's routes and ports
+        return set(map(TargetPort, service.baseline.ports if service.baseline else ()))
     versions = view.find(SERVICE_VERSIONS, "service_id", service.id)
     previous, aliases = find_rollback_version(service, versions), aliases_by_version(view, service)
     key = None if previous is None else template_key(previous)

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from swarmpy.manager.policy.history import earlier_versions
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.run_once import restart_policy
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState
 
 
 def rerun_reason(view: StoreView, service: Service, before: ServiceSpec) -> str:
@@ -20,8 +25,15 @@ def rerun_reason(view: StoreView, service: Service, before: ServiceSpec) -> str:
 
 def has_run_once(view: StoreView, service: Service) -> bool:
     return any(
-        task.state is TaskState.COMPLETE
-        and not task.has_listened
-        and restart_policy(service, task).condition is not RestartCondition.ANY
-        for task in view.find(TASKS, "service_id", service.id)
+        not task.has_listened and restart_policy(service, task).condition is not RestartCondition.ANY
+        for task in finished_tasks(view, service)
     )
+
+
+def finished_tasks(view: StoreView, service: Service) -> Iterator[Task]:
+    """Yield the tasks that have finished by themselves. In a version that was found bad, that was the failure."""
+    verdicts = filter(None, (entry.verdict for entry in earlier_versions(view, service.id)))
+    bad = {verdict.spec_version for verdict in verdicts if verdict.state is VerdictState.BAD}
+    for task in view.find(TASKS, "service_id", service.id):
+        if task.state is TaskState.COMPLETE and task.spec_version not in bad:
+            yield task

@@ -47,6 +47,7 @@ class Deploys:
         show: Callable[[StackDeploy], None] = lambda deploy: None,
         begun: StackDeploy | None = None,
         skip_backup: bool = False,
+        allow_regressions: bool = False,
     ) -> StackDeploy:
         """Deploy a stack, and `follow` the deploy. Once it is committed, it continues without this client.
 
@@ -56,6 +57,7 @@ class Deploys:
             unused: the networks, secrets and configs to remove after that.
             begun: the result of `begin` with `is_staged`, for a caller that has made other writes of this deploy.
             skip_backup: make no backups before a ready-made image changes.
+            allow_regressions: do not judge the deploy against what worked before (feature level 11).
 
         Raises:
             SwarmError: the deploy was refused, and changed no service; or as `follow`.
@@ -70,7 +72,11 @@ class Deploys:
                     fill(request.services.add(), service)
                 await self._call(self._stub.StageDeploy, request)
             commit = pb.CommitDeployRequest(
-                request_id=self._call.request_id(), id=begun.id, prune=prune, skip_backup=skip_backup
+                request_id=self._call.request_id(),
+                id=begun.id,
+                prune=prune,
+                skip_backup=skip_backup,
+                allow_regressions=allow_regressions,
             )
             for stack_object in unused:
                 fill(commit.unused.add(), stack_object)

@@ -22,6 +22,7 @@ from swarmpy.model.secret_variables import secret_variables
 from swarmpy.model.service import RegistryAuth, Service, SourceRevision
 from swarmpy.model.spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
+from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.rpc.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
@@ -99,6 +100,7 @@ class Services:
         deploy_id: str = "",
         take_routes: bool = False,
         source: SourceRevision | None = None,
+        allow_regressions: bool = False,
     ) -> ServiceWriteResult:
         """Replace a service's spec. `service` is the object as last read.
 
@@ -106,11 +108,15 @@ class Services:
             auth: registry credentials for pulling the image; None keeps the previous ones.
             deploy_id: as in `create`.
             take_routes, source: as in `create`.
+            allow_regressions: do not judge the version against what worked before (feature level 11).
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
         """
         await self._check_feature_level(spec, timeout_s)
+        if allow_regressions:
+            response = await self._call(self._stub.GetCluster, pb.GetClusterRequest(), timeout_s)
+            check_regressions_can_be_allowed(response.cluster.feature_level)
         request = pb.UpdateServiceRequest(
             request_id=self._call.request_id(),
             service_id=service.id,
@@ -118,6 +124,7 @@ class Services:
             deploy_id=deploy_id,
             take_routes=take_routes,
             knows_at_most_one=True,
+            allow_regressions=allow_regressions,
         )
         fill(request.spec, spec)
         if auth is not None:

@@ -24,6 +24,15 @@ class DeployPhase(enum.IntEnum):
     DONE = 4
 
 
+class RegressionTest(enum.IntEnum):
+    """The progress of a deploy's test that its stack's routes and published ports still respond."""
+
+    NOT_STARTED = 0
+    RECORDED = 1  # what worked before the first change is known
+    RUNNING = 2  # the changed services are good, and those to be pruned are out of traffic
+    PASSED = 3
+
+
 class DeployEventKind(enum.IntEnum):
     """What a deploy has done to a service or, for PRUNED, to a network, secret or config."""
 
@@ -68,6 +77,13 @@ class StackObject(Model, frozen=True):
     name: str
 
 
+class WorkingEntryPoint(Model, frozen=True):
+    """A route or a published port that worked before a deploy. `http_status` is 0 if it is only known to listen."""
+
+    name: str
+    http_status: int = 0
+
+
 class DeployRun(Model, frozen=True):
     """The state of a deploy that the leader carries out.
 
@@ -84,6 +100,10 @@ class DeployRun(Model, frozen=True):
         is_backed_up: it has made its backups, if any, and `restore_point` is final.
         restore: set if it is a rollback with data.
         complete_dumps: the ids of the dumps that have all writes from before their database got its new image.
+        allows_regressions: it is not judged against what worked before. From here on: feature level 11.
+        regression_test, working: the progress of the test at its end, and what that test requires.
+        testing_since: the Unix time at which that test began to run.
+        failing_since: the Unix time since which it has failed while no service was starting; otherwise 0.
     """
 
     phase: DeployPhase = DeployPhase.STAGING
@@ -104,6 +124,11 @@ class DeployRun(Model, frozen=True):
     restore_point: RestorePoint | None = None
     restore: DataRestore | None = None
     complete_dumps: tuple[str, ...] = ()
+    allows_regressions: bool = False
+    regression_test: RegressionTest = RegressionTest.NOT_STARTED
+    working: tuple[WorkingEntryPoint, ...] = ()
+    testing_since: float = 0.0
+    failing_since: float = 0.0
 
     def latest_events(self) -> dict[str, DeployEvent]:
         """Return the last step of each service, in the order of their first steps."""

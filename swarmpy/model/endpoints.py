@@ -112,6 +112,16 @@ class SmokeTest(Model, frozen=True):
     previous_status: int = 0
     only_warns: bool = False
 
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers of the request that a browser would cause."""
+        headers = {"Host": self.host, "Accept": "text/html,*/*;q=0.8"}
+        if self.scheme:
+            headers |= {"X-Forwarded-Proto": self.scheme, "X-Forwarded-For": "192.0.2.1"}
+        if self.prefix:
+            headers["X-Forwarded-Prefix"] = self.prefix
+        return headers
+
 
 class PortHistory(Model, frozen=True):
     """The target ports on which a task's predecessor did and did not listen. Both are empty for a slot's first task.

@@ -253,6 +253,9 @@ UPDATE_BACKUPS: Final = 10
 ADOPTIONS: Final = 10
 """Minimum feature level for adopting Compose projects, and for the guards of a first deploy."""
 
+ALL_VERDICTS: Final = 11
+"""Minimum feature level at which every service has a verdict, so that clients judge nothing."""
+
 PROGRAM_FAULTS: Final = 11
 """Minimum feature level for recording the programs that are missing or broken on a node."""
 
@@ -264,6 +267,9 @@ LOCAL_RESTARTS: Final = 11
 
 RELAYED_SESSIONS: Final = 11
 """Minimum feature level for a follower to relay a node's session, heartbeats and tunnels to the leader."""
+
+BASELINES: Final = 11
+"""Minimum feature level for recording what worked before a change, and the ports that a task listens on."""
 
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""

@@ -108,10 +108,12 @@ def is_retired(service: Service, task: Task) -> bool:
 def is_withheld(service: Service, task: Task) -> bool:
     """Return whether a task must get none of the service's traffic, even if it is ready.
 
-    That holds for retired tasks, and for blue-green canaries without a weight.
+    That holds for retired tasks, for blue-green canaries without a weight, and while a deploy tests a stack without
+    the service.
     """
     policy = service.spec.release
-    return is_retired(service, task) or (is_canary(service, task) and policy.is_blue_green and not policy.canary_weight)
+    is_standby = is_canary(service, task) and policy.is_blue_green and not policy.canary_weight
+    return service.is_out_of_traffic or is_retired(service, task) or is_standby
 
 
 def canary_count(policy: ReleasePolicy, replicas: int) -> int:

@@ -3,9 +3,10 @@
 Such a service may be a migration, so the safe defaults deploy it with the condition `on-failure`. It may as well be a
 database, and the file does not say. What its node has seen of the task decides:
 
-    it was signalled, or had listened on a port     restarted
+    it was signalled, or had listened on a port      restarted
+    its update is open, and its predecessor ran on   restarted, and judged like a crash
     it had stayed up for longer than a deploy waits  not restarted, and reported as an issue
-    neither                                          not restarted
+    none of these                                    not restarted
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Collection
 from typing import Final
 
 from swarmpy.model.deploys import first_monitor_s
+from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.service import Service
 from swarmpy.model.spec import RestartPolicy, ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime, TaskState
@@ -41,9 +43,16 @@ def may_run_once(service: Service) -> bool:
     return is_left and service.has_safe_defaults and bool(service.stack) and looks_like_default(service.spec)
 
 
+def must_keep_running(service: Service) -> bool:
+    """Return whether an update is open that replaces a task which was running steadily."""
+    was_running = service.baseline is not None and service.baseline.was_running
+    return was_running and is_update_open(service) and not service.update_status.completed_at
+
+
 def is_interrupted_server(service: Service, task: Task) -> bool:
     """Return whether a task that exited with code 0 is restarted, although its condition is `on-failure`."""
-    return is_unfinished_exit(task) and may_run_once(service)
+    is_early = task.state is TaskState.COMPLETE and must_keep_running(service)
+    return (is_early or is_unfinished_exit(task)) and may_run_once(service)
 
 
 def is_unfinished_exit(task: Task) -> bool:
@@ -71,6 +80,8 @@ def has_finished_a_batch(service: Service, task: Task) -> bool:
     """Return whether a worker has outlasted the monitor period and exited with code 0, and will be restarted."""
     spec = service.spec
     if task.state is not TaskState.COMPLETE or task.desired_reason or not task.ready_since:
+        return False
+    if must_keep_running(service):
         return False
     is_worker = spec.restart.condition is RestartCondition.ANY and not (spec.routes or spec.endpoint.ports)
     return is_worker and not spec.restart.max_attempts and task.status_at - task.ready_since > spec.update.monitor_s

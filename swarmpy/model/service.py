@@ -15,7 +15,7 @@ from swarmpy.model.release_status import ReleaseRequest, ReleaseStatus
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, Mount, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
 from swarmpy.model.update_defaults import pauses_for_new_image, safe_update_policy, with_safe_defaults
-from swarmpy.model.verdict import VersionVerdict
+from swarmpy.model.verdict import Baseline, VersionVerdict
 
 
 class Endpoint(Model, frozen=True):
@@ -136,6 +136,8 @@ class Service(Model, frozen=True):
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.image_volumes`): `manager/volumes/image_volumes.py`.
         `release`, `member_wait`, `verdict` (feature level 10): the orchestrator.
+        `baseline` (feature level 11): whoever writes `spec_version`. A rollback clears it.
+        `is_out_of_traffic` (feature level 11): the deploy loop, while it tests a stack without its pruned services.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's release analysis.
     """
@@ -169,6 +171,8 @@ class Service(Model, frozen=True):
     acknowledged_files: tuple[str, ...] = ()
     image_volumes: tuple[str, ...] = ()
     verdict: VersionVerdict | None = None
+    baseline: Baseline | None = None
+    is_out_of_traffic: bool = False
 
     @property
     def effective_spec(self) -> ServiceSpec:
@@ -216,7 +220,7 @@ class Service(Model, frozen=True):
     def current_verdict(self) -> VersionVerdict | None:
         """The verdict on the current version; pending if the stored one is out of date.
 
-        It is None for a job, and until managers of feature level 10 have judged the service.
+        It is None until the leader has first judged the service, which needs feature level 10, or 11 for a job.
         """
         stored = self.verdict
         if stored is None:
@@ -224,6 +228,11 @@ class Service(Model, frozen=True):
         if (stored.spec_version, stored.updated_at) == (self.spec_version, self.updated_at):
             return stored
         return VersionVerdict(self.spec_version, decided_at=self.updated_at, updated_at=self.updated_at)
+
+    @property
+    def allows_regressions(self) -> bool:
+        """Whether the current version was deployed with `--allow-regressions`."""
+        return self.baseline is not None and self.baseline.allows_regressions
 
     @property
     def desired_replicas(self) -> int:

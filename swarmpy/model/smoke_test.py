@@ -35,13 +35,18 @@ def compare_statuses(previous: int, status: int, *, has_check: bool) -> SmokeTes
         return SmokeTestResult.PASS
     if _is_server_error(status):  # if both fail, the cause may be a dependency, and a rollback would not help
         return SmokeTestResult.WARN if _is_server_error(previous) else SmokeTestResult.FAIL
-    had_responded = previous > 0 and not _is_server_error(previous)
+    had_responded = has_responded(previous)
     if status == NO_RESPONSE:
         return SmokeTestResult.FAIL if had_responded else SmokeTestResult.PASS
     # Many APIs have a 404 at their root. A 400 is how frameworks reject a host name.
     if previous in _WORKING or (had_responded and status == 400 != previous):
         return SmokeTestResult.WARN if has_check else SmokeTestResult.FAIL
     return SmokeTestResult.WARN if status == 400 != previous else SmokeTestResult.PASS
+
+
+def has_responded(status: int) -> bool:
+    """Return whether a status is that of a response in HTTP, other than a server error."""
+    return status > 0 and not _is_server_error(status)
 
 
 def describe_previous(previous: int, status: int) -> str:

@@ -69,6 +69,9 @@ class TaskStatus(Model, frozen=True):
     for the same request (feature level 10). See `swarmpy.model.smoke_test`.
 
     `local_restarts` is None unless the node has restarted the task in place (feature level 11).
+
+    `listening_ports` are the TCP ports on which a container was first seen to listen beyond loopback. Until it
+    `has_listened`, they are those on which it listens on loopback (feature level 11).
     """
 
     state: TaskState
@@ -92,6 +95,7 @@ class TaskStatus(Model, frozen=True):
     http_status: int = 0
     previous_http_status: int = 0
     local_restarts: LocalRestarts | None = None
+    listening_ports: tuple[int, ...] = ()
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
@@ -199,6 +203,7 @@ class Task(Model, frozen=True):
     previous_http_status: int = 0
     local_restarts: LocalRestarts | None = None
     at_most_one: bool = False
+    listening_ports: tuple[int, ...] = ()
 
     @property
     def status(self) -> TaskStatus:
@@ -224,6 +229,7 @@ class Task(Model, frozen=True):
             http_status=self.http_status,
             previous_http_status=self.previous_http_status,
             local_restarts=self.local_restarts,
+            listening_ports=self.listening_ports,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -250,6 +256,7 @@ class Task(Model, frozen=True):
             http_status=status.http_status,
             previous_http_status=status.previous_http_status,
             local_restarts=status.local_restarts,
+            listening_ports=status.listening_ports,
         )
 
     @property

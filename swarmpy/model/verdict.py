@@ -1,10 +1,12 @@
-"""The leader's verdicts: on a service's version, and on a node for the service's next task."""
+"""The leader's verdicts: on a service's version, with what it is judged against, and on a node for its next task."""
 
 from __future__ import annotations
 
 import enum
 from typing import Final
 
+from swarmpy.errors import precondition
+from swarmpy.model import features
 from swarmpy.model.base import Model
 from swarmpy.reasons import Reason
 
@@ -18,6 +20,47 @@ class VerdictState(enum.IntEnum):
     BAD = 2
 
 
+class Baseline(Model, frozen=True):
+    """What worked before a service's current version, and must keep working. See `manager/policy/baseline.py`.
+
+    A service that a deploy has created in the place of another one has a baseline too.
+
+    Attributes:
+        was_running: a task was running steadily, and no earlier one had finished by itself.
+        has_listened: a task listened beyond loopback.
+        ports: the TCP ports on which it did, as far as they are known.
+        http_status: for a new service, its predecessor's response to the smoke test.
+        allows_regressions: the user has deployed the version with `--allow-regressions`, so nothing is required.
+    """
+
+    was_running: bool = False
+    has_listened: bool = False
+    ports: tuple[int, ...] = ()
+    http_status: int = 0
+    allows_regressions: bool = False
+
+
+def check_regressions_can_be_allowed(feature_level: int) -> None:
+    """Refuse `--allow-regressions` below its feature level. Clients check too, since older managers would ignore it."""
+    if feature_level < features.BASELINES:
+        raise precondition(
+            "this swarm's release has no --allow-regressions: run `swarmpy swarm upgrade`, and finalize it"
+        )
+
+
+class Symptom(Model, frozen=True):
+    """A problem that makes a version bad if it lasts, and the Unix time `since` which the leader has seen it.
+
+    `slot` and `node_id` are those of a `SlotId`. `task_id` is empty if the problem spans the slot's tasks.
+    """
+
+    reason: str
+    since: float
+    task_id: str = ""
+    slot: int = 0
+    node_id: str = ""
+
+
 class VersionVerdict(Model, frozen=True):
     """Whether version `spec_version` of a service works. Read it through `Service.current_verdict`.
 
@@ -26,6 +69,7 @@ class VersionVerdict(Model, frozen=True):
         message: the cause of a bad verdict, and the next command.
         decided_at: the Unix time since which it has had this state.
         updated_at: that of the service. Any later change, such as more replicas or a resumed update, is judged again.
+        symptoms: for each reason, the oldest symptom that the leader is timing (feature level 11).
     """
 
     spec_version: int
@@ -34,6 +78,7 @@ class VersionVerdict(Model, frozen=True):
     message: str = ""
     decided_at: float = 0.0
     updated_at: float = 0.0
+    symptoms: tuple[Symptom, ...] = ()
 
     @property
     def is_proven(self) -> bool:

@@ -112,7 +112,7 @@ async def test_a_new_service_succeeds_only_if_it_stays_up(world):
     assert (await results(world, 4))[1] == "in progress"
     assert await results(world, 60) == ["failed", "succeeded"]
     stored = {one.number: one.result for one in world.cluster.store.view().all(STACK_DEPLOYS) if one.ended_at}
-    assert stored == {1: DeployResult.SUCCEEDED}
+    assert stored == {1: DeployResult.SUCCEEDED, 2: DeployResult.FAILED}
 
 
 @pytest.mark.parametrize("slot", [1, 2])

@@ -318,7 +318,7 @@ async def test_a_removed_service_returns_even_if_its_successors_rollback_fails(w
 @scenario
 async def test_a_second_bad_attempt_at_a_rename_still_returns_to_the_old_service(world, prune):
     app = await deployed(world, service("old", 1, volume="data"))
-    await app.start(service("new", 2, fate="-crash", volume="data"), prune=True)
+    await app.start(service("new", 2, fate="-latecrash", volume="data"), prune=True)
     await world.cluster.wait(10)
     await app.start(service("new", 3, fate="-crash", volume="data"), prune=prune)
     await world.until(lambda: not app.latest.is_active, lambda: not app.running >= {"app_old", "app_new"})

@@ -50,6 +50,7 @@ from swarmpy.model.access import Grant, Role
 from swarmpy.model.adoption import NodeSurvey
 from swarmpy.model.cluster import Cluster, RootCA
 from swarmpy.model.service import UpdateStatus
+from swarmpy.model.smoke_test import NO_RESPONSE
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import UpdateState
 from swarmpy.model.verdict import VerdictState, VersionVerdict
@@ -119,6 +120,10 @@ class AccessHarness:
         return self.connect(created.text)
 
 
+async def _no_response(request, timeout_s):
+    return NO_RESPONSE
+
+
 @asynccontextmanager
 async def access_api():
     root = new_root("c", now_s=1000.0)
@@ -148,9 +153,8 @@ async def access_api():
         server.add_insecure_port(f"unix:{sockets(state_dir).control}")
         await stack.enter_async_context(serving(server, 0))
         stack.callback(asyncio.create_task(events.run()).cancel)
-        stack.callback(
-            asyncio.create_task(DeployTracker(store, clock, DeployWriter(guarded, clock, random_bytes)).run()).cancel
-        )
+        tracker = DeployTracker(store, clock, DeployWriter(guarded, clock, random_bytes), _no_response)
+        stack.callback(asyncio.create_task(tracker.run()).cancel)
         yield harness
 
 

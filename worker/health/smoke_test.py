@@ -17,14 +17,9 @@ _SHORT_TIMEOUT_S: Final = 5.0
 
 def smoke_test_request(test: SmokeTest, port: HostPort, previous: int = 0) -> HealthCheckConfig:
     """Return the request that a browser would cause. `previous` is the status of the previous version."""
-    headers = {"Host": test.host, "Accept": "text/html,*/*;q=0.8"}
-    if test.scheme:
-        headers |= {"X-Forwarded-Proto": test.scheme, "X-Forwarded-For": "192.0.2.1"}
-    if test.prefix:
-        headers["X-Forwarded-Prefix"] = test.prefix
     timeout_s = _TIMEOUT_S if previous > 0 else _SHORT_TIMEOUT_S
     return HealthCheckConfig(
-        HealthCheckKind.HTTP, ports=(port,), path=test.path, headers=tuple(headers.items()), timeout_s=timeout_s
+        HealthCheckKind.HTTP, ports=(port,), path=test.path, headers=tuple(test.headers.items()), timeout_s=timeout_s
     )
 
 
@@ -33,7 +28,4 @@ def status_of(result: ProbeResult) -> int:
 
 
 def describe_failure(test: SmokeTest, previous: int, result: ProbeResult) -> str:
-    return (
-        f"{result.output}{describe_previous(previous, status_of(result))} (host {test.host}); if that is intended, "
-        "deploy once with `update_config.monitor: 1ms` or `--update-monitor 1ms`"
-    )
+    return f"{result.output}{describe_previous(previous, status_of(result))} (host {test.host})"

@@ -14,8 +14,10 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.states import Runtime
+from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.machine.listening_ports import listeners_in_session, sent_datagrams, tcp_listeners
+from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
+from swarmpy.worker.machine.listening_ports import Listener, listeners_in_session, sent_datagrams, tcp_listeners
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.task.state import Process
 from swarmpy.worker.task.tracked_task import TrackedTask
@@ -25,11 +27,14 @@ from swarmpy.worker.volume.store import FirstStart
 FIRST_INTERVAL_S: Final = 0.25
 MAX_FIRST_START_INTERVAL_S: Final = 1.0
 MAX_INTERVAL_S: Final = 30.0
+_INTERVAL_PER_AGE: Final = 0.1
+"""The interval grows with the task's age, so that a listener is noticed while its version is still being judged."""
+_MAX_PORTS: Final = 8
 _log = structlog.get_logger()
 
 
 class StartMonitor:
-    """Sets `has_listened`, `is_initializing` and `half_initialized` in the statuses of service containers."""
+    """Sets `has_listened`, `listening_ports`, `is_initializing` and `half_initialized` for service containers."""
 
     def __init__(
         self,
@@ -94,23 +99,24 @@ class StartMonitor:
         task, interval_s = tracked.assignment, FIRST_INTERVAL_S
         if task.local or task.version.task.runtime is not Runtime.CONTAINER:
             return
-        is_first, pid = bool(tracked.first_start_until), tracked.status.pid
-        # A service with ports is known to be a server.
-        while is_first or not (task.version.ports or tracked.status.has_listened):
+        is_first, pid, started_s = bool(tracked.first_start_until), tracked.status.pid, self._clock.monotonic()
+        while is_first or not _is_known_server(tracked.status):
             await self._clock.sleep(interval_s)
             if tracked.process is not Process.RUNNING or tracked.status.pid != pid:  # a restart has its own monitor
                 return
+            if not is_first and _is_known_server(tracked.status):
+                return
             with _logging_errors(tracked):
-                status = tracked.status
-                listens = status.has_listened or await asyncio.to_thread(self._is_listening, tracked.id, status.pid)
+                listens, ports = await self._find_listeners(tracked)
                 progress = await self._advance(tracked, listens=listens) if is_first else FirstStartProgress()
                 is_first, is_in_time = bool(progress.unfinished), self._clock.now() < tracked.first_start_until
                 status, is_initializing = tracked.status, progress.has_database and is_in_time
-                is_changed = (listens, is_initializing) != (status.has_listened, status.is_initializing)
-                if is_changed and not status.state.is_stopped:
-                    publish(tracked, has_listened=listens, is_initializing=is_initializing)
+                known = status.has_listened, status.listening_ports, status.is_initializing
+                if (listens, ports, is_initializing) != known and not status.state.is_stopped:
+                    publish(tracked, has_listened=listens, listening_ports=ports, is_initializing=is_initializing)
             is_urgent = is_first and self._clock.now() < tracked.first_start_until
-            interval_s = min(2 * interval_s, MAX_FIRST_START_INTERVAL_S if is_urgent else MAX_INTERVAL_S)
+            by_age_s = 0.0 if is_urgent else _INTERVAL_PER_AGE * (self._clock.monotonic() - started_s)
+            interval_s = min(2 * interval_s, max(by_age_s, MAX_FIRST_START_INTERVAL_S), MAX_INTERVAL_S)
 
     async def _advance(self, tracked: TrackedTask, *, listens: bool) -> FirstStartProgress:
         status = tracked.status
@@ -124,11 +130,20 @@ class StartMonitor:
     def _volumes(self, tracked: TrackedTask) -> set[str]:
         return self._written_volumes(tracked.assignment) if tracked.assignment.first_start_s else set()
 
-    def _is_listening(self, task_id: str, pid: int) -> bool:
-        """Return whether other hosts can connect to a task. An import's temporary server is only on loopback."""
+    async def _find_listeners(self, tracked: TrackedTask) -> tuple[bool, tuple[int, ...]]:
+        """Return a task's `has_listened` and `listening_ports`. An import's temporary server is only on loopback."""
+        status = tracked.status
+        if status.has_listened and status.listening_ports:
+            return True, status.listening_ports
+        found = await asyncio.to_thread(self._own_listeners, tracked.id, status.pid)
+        reachable = [listener for listener in found if not _is_loopback(listener.address)]
+        listens = status.has_listened or bool(reachable)
+        return listens, tuple(sorted({listener.port for listener in (reachable if listens else found)})[:_MAX_PORTS])
+
+    def _own_listeners(self, task_id: str, pid: int) -> list[Listener]:
         namespace = self._network_namespace(task_id)
         found = listeners_in_session(pid) if namespace is None else open_in(namespace, tcp_listeners)
-        return any(not _is_loopback(one.address) for one in found)
+        return [listener for listener in found if listener.address != TASK_NAME_SERVER]
 
     def _has_sent_datagrams(self, task_id: str) -> bool:
         namespace = self._network_namespace(task_id)
@@ -136,6 +151,12 @@ class StartMonitor:
             return namespace is None or open_in(namespace, sent_datagrams) > 0
         except SwarmError:  # a reboot has removed the namespace
             return False
+
+
+def _is_known_server(status: TaskStatus) -> bool:
+    """Return whether a task's ports beyond loopback are known: from this monitor, or from the check of its ports."""
+    serves_a_port = status.ready and any(port.target_port not in status.closed_ports for port in status.host_ports)
+    return serves_a_port or (status.has_listened and bool(status.listening_ports))
 
 
 def _is_loopback(address: str) -> bool:

@@ -1755,6 +1755,7 @@ class UpdateServiceRequest(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     IN_DEPLOY_FIELD_NUMBER: _builtins.int
     KNOWS_AT_MOST_ONE_FIELD_NUMBER: _builtins.int
+    ALLOW_REGRESSIONS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
     version: _builtins.int
@@ -1768,6 +1769,8 @@ class UpdateServiceRequest(_message.Message):
     """as in CreateServiceRequest"""
     knows_at_most_one: _builtins.bool
     """if false, the spec cannot turn `at_most_one` off: older clients drop the field"""
+    allow_regressions: _builtins.bool
+    """do not judge the version against what worked before"""
     @_builtins.property
     def spec(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1792,10 +1795,11 @@ class UpdateServiceRequest(_message.Message):
         source: _types_pb2.SourceRevision | None = ...,
         in_deploy: _builtins.str = ...,
         knows_at_most_one: _builtins.bool = ...,
+        allow_regressions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "knows_at_most_one", b"knows_at_most_one", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_regressions", b"allow_regressions", "auth", b"auth", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "knows_at_most_one", b"knows_at_most_one", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

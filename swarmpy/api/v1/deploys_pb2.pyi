@@ -65,6 +65,25 @@ DEPLOY_PHASE_RESTORING: DeployPhase.ValueType  # 3
 DEPLOY_PHASE_DONE: DeployPhase.ValueType  # 4
 Global___DeployPhase: _TypeAlias = DeployPhase  # noqa: Y015
 
+class _RegressionTest:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RegressionTestEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RegressionTest.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    REGRESSION_TEST_NOT_STARTED: _RegressionTest.ValueType  # 0
+    REGRESSION_TEST_RECORDED: _RegressionTest.ValueType  # 1
+    REGRESSION_TEST_RUNNING: _RegressionTest.ValueType  # 2
+    REGRESSION_TEST_PASSED: _RegressionTest.ValueType  # 3
+
+class RegressionTest(_RegressionTest, metaclass=_RegressionTestEnumTypeWrapper): ...
+
+REGRESSION_TEST_NOT_STARTED: RegressionTest.ValueType  # 0
+REGRESSION_TEST_RECORDED: RegressionTest.ValueType  # 1
+REGRESSION_TEST_RUNNING: RegressionTest.ValueType  # 2
+REGRESSION_TEST_PASSED: RegressionTest.ValueType  # 3
+Global___RegressionTest: _TypeAlias = RegressionTest  # noqa: Y015
+
 class _DeployEventKind:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -320,6 +339,11 @@ class DeployRun(_message.Message):
     RESTORE_POINT_FIELD_NUMBER: _builtins.int
     RESTORE_FIELD_NUMBER: _builtins.int
     COMPLETE_DUMPS_FIELD_NUMBER: _builtins.int
+    ALLOWS_REGRESSIONS_FIELD_NUMBER: _builtins.int
+    REGRESSION_TEST_FIELD_NUMBER: _builtins.int
+    WORKING_FIELD_NUMBER: _builtins.int
+    TESTING_SINCE_FIELD_NUMBER: _builtins.int
+    FAILING_SINCE_FIELD_NUMBER: _builtins.int
     phase: Global___DeployPhase.ValueType
     token_id: _builtins.str
     staged_bytes: _builtins.int
@@ -329,6 +353,10 @@ class DeployRun(_message.Message):
     address: _builtins.str
     skips_backup: _builtins.bool
     is_backed_up: _builtins.bool
+    allows_regressions: _builtins.bool
+    regression_test: Global___RegressionTest.ValueType
+    testing_since: _builtins.float
+    failing_since: _builtins.float
     @_builtins.property
     def pruned(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -347,6 +375,8 @@ class DeployRun(_message.Message):
     def restore(self) -> Global___DataRestore: ...
     @_builtins.property
     def complete_dumps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def working(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkingEntryPoint]: ...
     def __init__(
         self,
         *,
@@ -368,14 +398,41 @@ class DeployRun(_message.Message):
         restore_point: Global___RestorePoint | None = ...,
         restore: Global___DataRestore | None = ...,
         complete_dumps: _abc.Iterable[_builtins.str] | None = ...,
+        allows_regressions: _builtins.bool = ...,
+        regression_test: Global___RegressionTest.ValueType = ...,
+        working: _abc.Iterable[Global___WorkingEntryPoint] | None = ...,
+        testing_since: _builtins.float = ...,
+        failing_since: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["restore", b"restore", "restore_point", b"restore_point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "awaited", b"awaited", "backup_requests", b"backup_requests", "blocks_detach", b"blocks_detach", "complete_dumps", b"complete_dumps", "digest", b"digest", "events", b"events", "failed", b"failed", "is_backed_up", b"is_backed_up", "phase", b"phase", "pruned", b"pruned", "restore", b"restore", "restore_point", b"restore_point", "skips_backup", b"skips_backup", "staged_bytes", b"staged_bytes", "token_id", b"token_id", "unused", b"unused", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "allows_regressions", b"allows_regressions", "awaited", b"awaited", "backup_requests", b"backup_requests", "blocks_detach", b"blocks_detach", "complete_dumps", b"complete_dumps", "digest", b"digest", "events", b"events", "failed", b"failed", "failing_since", b"failing_since", "is_backed_up", b"is_backed_up", "phase", b"phase", "pruned", b"pruned", "regression_test", b"regression_test", "restore", b"restore", "restore_point", b"restore_point", "skips_backup", b"skips_backup", "staged_bytes", b"staged_bytes", "testing_since", b"testing_since", "token_id", b"token_id", "unused", b"unused", "waits_for", b"waits_for", "working", b"working"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeployRun: _TypeAlias = DeployRun  # noqa: Y015
+
+@_typing.final
+class WorkingEntryPoint(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    HTTP_STATUS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    http_status: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        http_status: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["http_status", b"http_status", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WorkingEntryPoint: _TypeAlias = WorkingEntryPoint  # noqa: Y015
 
 @_typing.final
 class BackupRequest(_message.Message):
@@ -690,12 +747,15 @@ class CommitDeployRequest(_message.Message):
     PRUNE_FIELD_NUMBER: _builtins.int
     UNUSED_FIELD_NUMBER: _builtins.int
     SKIP_BACKUP_FIELD_NUMBER: _builtins.int
+    ALLOW_REGRESSIONS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     id: _builtins.str
     prune: _builtins.bool
     """remove the stack's other services once the deploy has succeeded"""
     skip_backup: _builtins.bool
     """make no backups before a ready-made image changes"""
+    allow_regressions: _builtins.bool
+    """do not judge the deploy against what worked before"""
     @_builtins.property
     def unused(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackObject]:
         """and then these"""
@@ -708,10 +768,11 @@ class CommitDeployRequest(_message.Message):
         prune: _builtins.bool = ...,
         unused: _abc.Iterable[Global___StackObject] | None = ...,
         skip_backup: _builtins.bool = ...,
+        allow_regressions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "prune", b"prune", "request_id", b"request_id", "skip_backup", b"skip_backup", "unused", b"unused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_regressions", b"allow_regressions", "id", b"id", "prune", b"prune", "request_id", b"request_id", "skip_backup", b"skip_backup", "unused", b"unused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2522,6 +2522,8 @@ class Service(_message.Message):
     ACKNOWLEDGED_FILES_FIELD_NUMBER: _builtins.int
     IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
+    BASELINE_FIELD_NUMBER: _builtins.int
+    IS_OUT_OF_TRAFFIC_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2532,6 +2534,8 @@ class Service(_message.Message):
     retry_revision: _builtins.int
     """slots that ran out of restart attempts before this revision are retried"""
     has_safe_defaults: _builtins.bool
+    is_out_of_traffic: _builtins.bool
+    """while a deploy tests its stack without it"""
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
@@ -2578,6 +2582,8 @@ class Service(_message.Message):
 
     @_builtins.property
     def verdict(self) -> Global___VersionVerdict: ...
+    @_builtins.property
+    def baseline(self) -> Global___Baseline: ...
     def __init__(
         self,
         *,
@@ -2610,10 +2616,12 @@ class Service(_message.Message):
         acknowledged_files: _abc.Iterable[_builtins.str] | None = ...,
         image_volumes: _abc.Iterable[_builtins.str] | None = ...,
         verdict: Global___VersionVerdict | None = ...,
+        baseline: Global___Baseline | None = ...,
+        is_out_of_traffic: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -2633,6 +2641,7 @@ class VersionVerdict(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     DECIDED_AT_FIELD_NUMBER: _builtins.int
     UPDATED_AT_FIELD_NUMBER: _builtins.int
+    SYMPTOMS_FIELD_NUMBER: _builtins.int
     spec_version: _builtins.int
     state: Global___VerdictState.ValueType
     reason: _builtins.str
@@ -2640,6 +2649,8 @@ class VersionVerdict(_message.Message):
     decided_at: _builtins.float
     updated_at: _builtins.float
     """that of the service when it was judged"""
+    @_builtins.property
+    def symptoms(self) -> _containers.RepeatedCompositeFieldContainer[Global___Symptom]: ...
     def __init__(
         self,
         *,
@@ -2649,14 +2660,78 @@ class VersionVerdict(_message.Message):
         message: _builtins.str = ...,
         decided_at: _builtins.float = ...,
         updated_at: _builtins.float = ...,
+        symptoms: _abc.Iterable[Global___Symptom] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["decided_at", b"decided_at", "message", b"message", "reason", b"reason", "spec_version", b"spec_version", "state", b"state", "updated_at", b"updated_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["decided_at", b"decided_at", "message", b"message", "reason", b"reason", "spec_version", b"spec_version", "state", b"state", "symptoms", b"symptoms", "updated_at", b"updated_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VersionVerdict: _TypeAlias = VersionVerdict  # noqa: Y015
+
+@_typing.final
+class Symptom(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REASON_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    reason: _builtins.str
+    since: _builtins.float
+    task_id: _builtins.str
+    slot: _builtins.int
+    node_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        reason: _builtins.str = ...,
+        since: _builtins.float = ...,
+        task_id: _builtins.str = ...,
+        slot: _builtins.int = ...,
+        node_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "reason", b"reason", "since", b"since", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Symptom: _TypeAlias = Symptom  # noqa: Y015
+
+@_typing.final
+class Baseline(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WAS_RUNNING_FIELD_NUMBER: _builtins.int
+    HAS_LISTENED_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
+    HTTP_STATUS_FIELD_NUMBER: _builtins.int
+    ALLOWS_REGRESSIONS_FIELD_NUMBER: _builtins.int
+    was_running: _builtins.bool
+    has_listened: _builtins.bool
+    http_status: _builtins.int
+    allows_regressions: _builtins.bool
+    @_builtins.property
+    def ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        was_running: _builtins.bool = ...,
+        has_listened: _builtins.bool = ...,
+        ports: _abc.Iterable[_builtins.int] | None = ...,
+        http_status: _builtins.int = ...,
+        allows_regressions: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_regressions", b"allows_regressions", "has_listened", b"has_listened", "http_status", b"http_status", "ports", b"ports", "was_running", b"was_running"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Baseline: _TypeAlias = Baseline  # noqa: Y015
 
 @_typing.final
 class MemberWait(_message.Message):
@@ -3285,6 +3360,7 @@ class TaskStatus(_message.Message):
     HTTP_STATUS_FIELD_NUMBER: _builtins.int
     PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
     LOCAL_RESTARTS_FIELD_NUMBER: _builtins.int
+    LISTENING_PORTS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -3312,6 +3388,8 @@ class TaskStatus(_message.Message):
     def half_initialized(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def local_restarts(self) -> Global___LocalRestarts: ...
+    @_builtins.property
+    def listening_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -3336,10 +3414,11 @@ class TaskStatus(_message.Message):
         http_status: _builtins.int = ...,
         previous_http_status: _builtins.int = ...,
         local_restarts: Global___LocalRestarts | None = ...,
+        listening_ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "local_restarts", b"local_restarts", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -3396,6 +3475,7 @@ class Task(_message.Message):
     HTTP_STATUS_FIELD_NUMBER: _builtins.int
     PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
     LOCAL_RESTARTS_FIELD_NUMBER: _builtins.int
+    LISTENING_PORTS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -3450,6 +3530,8 @@ class Task(_message.Message):
     def half_initialized(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def local_restarts(self) -> Global___LocalRestarts: ...
+    @_builtins.property
+    def listening_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -3498,10 +3580,11 @@ class Task(_message.Message):
         http_status: _builtins.int = ...,
         previous_http_status: _builtins.int = ...,
         local_restarts: Global___LocalRestarts | None = ...,
+        listening_ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "iteration", b"iteration", "local_restarts", b"local_restarts", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "iteration", b"iteration", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -36,6 +36,7 @@ CREATE_ONLY_FLAGS: Final = (
 )
 
 UPDATE_ONLY_FLAGS: Final = (
+    Flag("allow-regressions", "", "Accept a version that stops doing what the previous one did"),
     Flag("args", "COMMAND", "Replace the arguments (for a host process, the command)"),
     Flag("force", "", "Replace all tasks even if nothing changed"),
     Flag("image", "IMAGE", "Replace the image"),

@@ -23,7 +23,7 @@ from swarmpy.model.states import Runtime
 from swarmpy.parsing.images import generate_service_name
 from swarmpy.parsing.pairs import merge_env, parse_env, read_env_file
 
-NON_SPEC_FLAGS: Final = ("detach", "no-resolve-image", "quiet", "resolve-image")
+NON_SPEC_FLAGS: Final = ("allow-regressions", "detach", "no-resolve-image", "quiet", "resolve-image")
 """Flags that do not affect the spec."""
 
 

@@ -48,8 +48,9 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
             raise precondition(refusal)
         wanted = await (resolver.resolve_again(spec, service.spec) if flags.any("image") else resolver.refresh(spec))
         auth = await resolver.credentials(wanted)
-        written = await client.services.update(service, wanted, auth=auth)
-        if auth is None:
+        is_allowed = flags.enabled("allow-regressions")
+        written = await client.services.update(service, wanted, auth=auth, allow_regressions=is_allowed)
+        if auth is None and not is_allowed:
             print_if_unchanged(session, service, written.service)
         return written
 

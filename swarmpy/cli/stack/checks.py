@@ -14,6 +14,7 @@ from swarmpy.cli.stack.preparation import check_volumes
 from swarmpy.cli.stack.review import review_request
 from swarmpy.cli.stack.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.cli.stack.state import list_stack_services
+from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.stack.compose_defaults import reject_essential_keys
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.refusals import deploy_error
@@ -40,6 +41,8 @@ async def check_stack(
     Raises:
         SwarmError: the stack cannot be deployed.
     """
+    if request.allow_regressions:
+        check_regressions_can_be_allowed(cluster.feature_level)
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
     adoption = None if request.take_over else await fetch_adoption(client, cluster, name)

@@ -107,6 +107,7 @@ class _StackDeploy:
                 show=show,
                 begun=begun,
                 skip_backup=request.no_backup,
+                allow_regressions=request.allow_regressions,
             )
         )
 

@@ -96,6 +96,9 @@ stack.add_command(stack_outdated)
 @_no_cache_option
 @_pull_option
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge.")
+@click.option(
+    "--allow-regressions", is_flag=True, help="Accept that a task, a listener or a route that worked stops working."
+)
 @click.option("--no-backup", is_flag=True, help="Do not run the backups before a ready-made image changes.")
 @click.option("--prune", is_flag=True, help="Remove services that are no longer in the Compose files.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")

@@ -49,6 +49,7 @@ class DeployOptions:
     with_auth: bool = False
     allow_commands: bool = False
     no_backup: bool = False
+    allow_regressions: bool = False
     adopt: bool = False
     from_project: str = ""
     from_node: str = ""
@@ -132,6 +133,7 @@ class DeployRequest:
     whole: Sequence[StackService] = ()
     ticket: DeployTicket | None = None
     no_backup: bool = False
+    allow_regressions: bool = False
     takes_new_images: bool = False
     moving_in: MovingIn = MovingIn()
     take_over: Callable[[Client], Awaitable[None]] | None = None
@@ -173,6 +175,7 @@ def read_request(board: StatusBoard, options: DeployOptions, *, upload: bool) ->
         whole=whole,
         ticket=ticket,
         no_backup=options.no_backup,
+        allow_regressions=options.allow_regressions,
         takes_new_images=options.resolve_image == "always",
         moving_in=_moving_in(options, loaded),
     )

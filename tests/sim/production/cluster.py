@@ -60,7 +60,7 @@ from swarmpy.manager.transfers.sources import MoveSource, UploadedSource
 from swarmpy.manager.upgrades.loop import UpgradeRunner
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec, RootCA
-from swarmpy.model.endpoints import Backend, TargetPort, backends_for
+from swarmpy.model.endpoints import Backend, SmokeTest, TargetPort, backends_for
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.mesh import MeshPhase
 from swarmpy.model.node import Node, NodeSpec
@@ -68,6 +68,7 @@ from swarmpy.model.ping import PingResult
 from swarmpy.model.reboot import NodeReboot
 from swarmpy.model.route_status import RouteListing
 from swarmpy.model.service import Service
+from swarmpy.model.smoke_test import NO_RESPONSE
 from swarmpy.model.states import NodeRole
 from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.rpc.convert import from_proto, unpack
@@ -119,6 +120,7 @@ class SimulatedCluster:
         self.broken_pairs: list[PingResult] = []
         self.pair_test_s = 0.0
         self.failing_services: set[str] = set()  # the ids of those that fail their requests
+        self.requests: list[SmokeTest] = []  # all that leaders have sent to tasks
         self._term: list[asyncio.Task] = []
         self.clients: list[asyncio.Task] = []
         self.extra_loops: list[Callable[[Scheduler], Coroutine[object, object, None]]] = []  # for the next leaders
@@ -170,7 +172,7 @@ class SimulatedCluster:
             MeshConverter(store, self.raft, clock, self._test_pairs),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.reported_copy),
             BackupRunner(store, clock, self.backup_store),
-            DeployTracker(store, clock, DeployWriter(self._api_store, clock, random_bytes)),
+            DeployTracker(store, clock, DeployWriter(self._api_store, clock, random_bytes), self._send_request),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
         )
@@ -204,6 +206,35 @@ class SimulatedCluster:
         if self.pair_test_s:
             await self.clock.sleep(self.pair_test_s)
         return found
+
+    async def _send_request(self, request: SmokeTest, timeout_s: float) -> int:
+        self.requests.append(request)
+        await self.clock.sleep(0.01)
+        for name, worker in self.workers.items():
+            if worker.is_reachable and self.node(name).data_addr == request.reference_address:
+                for process in worker.processes.values():
+                    if any(
+                        (port.port, port.target) == (request.reference_port, process.port)
+                        for port in process.status.host_ports
+                    ):
+                        return self.status_of(process)
+        await self.clock.sleep(timeout_s)
+        return NO_RESPONSE
+
+    def status_of(self, process: Process) -> int:
+        """Return a task's response to a request. With `UPSTREAM=SERVICE:PORT`, it is a proxy for that service."""
+        if not process.is_listening:
+            return NO_RESPONSE
+        name, _, port = process.setting("UPSTREAM").partition(":")
+        if not name:
+            return 200
+        backends = {
+            backend.task_id
+            for row in self.store.view().find(SERVICES, "name", name)
+            for backend in self.backends(row.id)
+        }
+        upstreams = (other for other in self.serving(name) if other.id in backends)
+        return 200 if any(other.is_listening and other.port == int(port) for other in upstreams) else 502
 
     async def _order_reboot(self, node_id: str, boot_id: str) -> str:
         return self.workers[node_id].order_reboot(boot_id)

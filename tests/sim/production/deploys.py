@@ -7,6 +7,7 @@ from typing import Self
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.access.caller import Principal
+from swarmpy.manager.deploys.refusals import INTERNAL_ERROR
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.model.spec import ServiceSpec
@@ -73,5 +74,6 @@ async def history(cluster: SimulatedCluster) -> list[StackDeploy]:
 async def check_results(cluster: SimulatedCluster, doomed: set[str]) -> None:
     """Check that none of the deploys with these ids, which were refused, killed or broken, is listed as a success."""
     for deploy in await history(cluster):
+        assert INTERNAL_ERROR not in deploy.message, f"rule 4: a step of deploy {deploy.number} raised an exception"
         is_false = deploy.result is DeployResult.SUCCEEDED and deploy.id in doomed
         assert not is_false, f"rule 4: deploy {deploy.number} is listed as a success: {deploy}"

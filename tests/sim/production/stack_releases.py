@@ -9,6 +9,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
+from swarmpy.manager.deploys.refusals import INTERNAL_ERROR
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster import Defaults
@@ -92,6 +93,7 @@ class Releases:
     async def finish(self) -> StackDeploy:
         assert await self.cluster.wait_until(lambda: not self.latest.is_active, SETTLE_S), self.latest
         await self.cluster.wait(1)
+        assert INTERNAL_ERROR not in self.latest.message
         assert self.latest.is_staging or not self.cluster.store.view().all(STAGED_SERVICES)
         return self.latest
 

@@ -3,7 +3,10 @@
 An image's tag says how its tasks behave: `app:7-9000` listens on port 9000, and `app:8-8000-crash` exits at once.
 With `-latecrash` a task exits after it has become ready, and with `-deaf` it becomes ready without any listener.
 With `-slowstop` it keeps running for `SLOW_STOP_S` after it was told to stop. A task with the command `sleep 20`
-completes after that many seconds.
+completes after that many seconds, and one with `-quits` at once.
+
+A node reports the listener of a task with `-server`, which needs no declared port. With `-slowserver` it opens only a
+debugger's port on loopback until `SLOW_START_S`, and with `-loopback` its own port there.
 """
 
 from __future__ import annotations
@@ -57,6 +60,8 @@ USE_SPEEDUP = 75
 USE_INTERVAL_S = inventory.USE_INTERVAL_S / USE_SPEEDUP
 LATE_CRASH_S = 7.0
 SLOW_STOP_S = 3.0
+SLOW_START_S = 70.0
+DEBUG_PORT = 9229
 DESCRIPTION = NodeDescription(
     capabilities=tuple(map(str, Capability)),
     engine_version=__version__,
@@ -102,6 +107,15 @@ class Process:
     @property
     def port(self) -> int:
         return listening_port(self.image)
+
+    @property
+    def is_listening(self) -> bool:
+        """Whether other tasks can connect to its port."""
+        is_observed = self.image.endswith(("server", "-loopback"))
+        return self.status.ready and (self.status.has_listened if is_observed else not self.image.endswith("-deaf"))
+
+    def setting(self, name: str) -> str:
+        return dict(entry.partition("=")[::2] for entry in self.version.task.container.env).get(name, "")
 
     @property
     def volumes(self) -> list[str]:
@@ -364,11 +378,17 @@ class Worker:
             self._exit(process, state=TaskState.FAILED, **eviction)
         elif fails_at_once or fails_late or process.has_corrupt_data:
             self.crash(process)
-        elif command[:1] == ("sleep",) and uptime_s >= float(command[1]):
+        elif process.image.endswith("-quits") or (command[:1] == ("sleep",) and uptime_s >= float(command[1])):
             self._exit(process, state=TaskState.COMPLETE, exit_code=0)
         elif not status.ready and uptime_s >= STARTUP_S:
             closed = tuple(port.target_port for port in status.host_ports if process.image.endswith("-deaf"))
             self._set_status(process, ready=True, ready_since=now_s, closed_ports=closed)
+        elif status.ready and process.image.endswith(("server", "-loopback")):
+            is_starting = process.image.endswith("-slowserver") and uptime_s < SLOW_START_S
+            listens = process.image.endswith("server") and not is_starting
+            ports = (DEBUG_PORT if is_starting else process.port,)
+            if (listens, ports) != (status.has_listened, status.listening_ports):
+                self._set_status(process, has_listened=listens, listening_ports=ports)
 
     def peer(self) -> str:
         return "unix:"

@@ -78,8 +78,8 @@ async def test_the_smoke_test_fails_only_what_the_old_task_handles(monkeypatch, 
         await harness.clock.advance(60.0)
         assert harness.status().ready is is_ready
         if not is_ready:
-            expected = f"{new.output}, but the previous version responds with {old.http_status} (host localhost); if"
-            assert harness.status().not_ready_reason.startswith(expected)
+            expected = f"{new.output}, but the previous version responds with {old.http_status} (host localhost)"
+            assert harness.status().not_ready_reason == expected
             reason = Reason.NONE if new in (TIMEOUT, status(503)) else Reason.SMOKE_TEST_FAILED
             assert (harness.status().reason, harness.status().closed_ports) == (reason, (HTTP,))
         responses["new"] = status(200)

@@ -1,0 +1,48 @@
+"""The HTTP requests with which the leader tests a stack. They take the load balancer's path to a task."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Coroutine
+from contextlib import closing
+from typing import Final
+
+from swarmpy.manager.deploys.steps import Probe
+from swarmpy.model.endpoints import SmokeTest
+from swarmpy.model.smoke_test import NO_RESPONSE, has_responded
+
+_STATUS_LINE: Final = re.compile(rb"HTTP/\S+ +(\d{3})\b")
+_MAX_LINE_BYTES: Final = 8192
+
+SendRequest = Callable[[SmokeTest, float], Coroutine[object, object, int]]
+"""Sends a request to its `reference_address` with a timeout in seconds, and returns its status."""
+
+
+async def send_to_task(request: SmokeTest, timeout_s: float) -> int:
+    """Implements `SendRequest`. It reads only the status line; anything else counts as no response."""
+    headers = request.headers | {"User-Agent": "swarmpy-health", "Connection": "close"}
+    lines = (f"GET {request.path} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items()), "", "")
+    address = request.reference_address, request.reference_port
+    try:
+        async with asyncio.timeout(timeout_s):
+            reader, writer = await asyncio.open_connection(*address, limit=_MAX_LINE_BYTES)
+            with closing(writer):
+                writer.write("\r\n".join(lines).encode("latin-1", "replace"))
+                status = _STATUS_LINE.match(await reader.readline())
+    except (OSError, ValueError):  # a timeout too, and a line over the limit
+        return NO_RESPONSE
+    return int(status[1]) if status else NO_RESPONSE
+
+
+async def find_statuses(probe: Probe, send: SendRequest) -> dict[str, int]:
+    """Send a probe's requests at once, and return each entry point's status: a good one, if any task has that."""
+    async with asyncio.TaskGroup() as group:
+        sent = {
+            name: [group.create_task(send(request, probe.timeout_s)) for request in requests]
+            for name, requests in probe.requests.items()
+        }
+    return {
+        name: max((task.result() for task in tasks), key=has_responded, default=NO_RESPONSE)
+        for name, tasks in sent.items()
+    }

@@ -1,0 +1,227 @@
+"""The test that a deploy breaks no route or published port of its stack. Pure.
+
+A good verdict on each service does not show that they work together. Here the backend `app` moves to another port, and
+the stack's own proxy, which the deploy leaves alone, does not:
+
+    time
+      0   the proxy responds to a request for its route with 200, which is recorded
+      0   app is updated
+     10   app is good; the services to be pruned are taken out of traffic
+     11   the proxy responds with 502
+     41   it still does, and no service is starting: the deploy is undone
+
+Requests go straight to tasks, as those of a smoke test do, so they wake no idle service, and need neither a certificate
+nor a password. An entry point that did not respond before, or that the deploy removes or turns off, is not tested.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.deploys.data_users import stack_services
+from swarmpy.manager.deploys.results import unfinished_predecessors
+from swarmpy.manager.deploys.steps import DeployState, Probe, Step, undoing, with_run
+from swarmpy.manager.orchestrator.symptoms import restarting_until
+from swarmpy.manager.policy.baseline import REGRESSION_HINT, gets_baseline, is_unmonitored
+from swarmpy.manager.policy.probation import entry_point_requests, first_request
+from swarmpy.manager.policy.route_tasks import serving_tasks
+from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.model import features
+from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, RegressionTest, WorkingEntryPoint
+from swarmpy.model.deploys import StackDeploy
+from swarmpy.model.endpoints import WILDCARD_ADDRESS, SmokeTest, TargetPort
+from swarmpy.model.release import DEFAULT_DEADLINE_S
+from swarmpy.model.service import Service
+from swarmpy.model.smoke_test import has_responded
+from swarmpy.model.states import NodeState, Runtime
+from swarmpy.model.verdict import Baseline
+from swarmpy.stack.plan import DeployAction, DeployStep
+
+FAILING_S: Final = 30.0
+"""How long an entry point must keep failing while no service is starting."""
+ALLOWED: Final = Baseline(allows_regressions=True)
+
+_RECORD_TIMEOUT_S: Final = 1.5
+"""The first change waits for the record, so an entry point that hangs may cost only this much. It is not tested."""
+_TEST_TIMEOUT_S: Final = 15.0
+_PROPAGATION_S: Final = 1.0
+"""How long the nodes get to stop sending connections to the replaced tasks, and to the services to be pruned."""
+_MAX_ENTRY_POINTS: Final = 100
+_MAX_TASKS: Final = 3
+_CHANGES: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED, DeployEventKind.RETRIED)
+
+
+def record(state: DeployState) -> Step | None:
+    """Return the step that records what works, if the deploy has yet to make its first change."""
+    run, view = state.run, state.view
+    if state.latest or run.regression_test is not RegressionTest.NOT_STARTED or run.allows_regressions:
+        return None
+    if not cluster_spec(view).has_safe_defaults or cluster_level(view) < features.BASELINES:
+        return None
+    changed = [name for name in state.pending if state.plan(name).action is not DeployAction.KEEP]
+    if changed and all(is_unmonitored(state.desired(name).spec) for name in changed):
+        return None
+    entries = islice(_entry_points(state), _MAX_ENTRY_POINTS if changed or run.pruned else 0)
+    found = {name: requests for name, service, request in entries if (requests := _addressed(view, service, request))}
+    listening = [name for name, requests in found.items() if not requests[0].is_http]
+    if web := {name: requests for name, requests in found.items() if requests[0].is_http}:
+        return Probe(web, _RECORD_TIMEOUT_S, partial(_with_record, listening))
+    return _with_record(listening, state, {})
+
+
+def _with_record(listening: Collection[str], state: DeployState, statuses: Mapping[str, int]) -> StackDeploy:
+    """Return the deploy with what works. It answers for the unfinished deploys that it follows, as its undo does."""
+    runs = (other.run for other in unfinished_predecessors(state.view, state.deploy) if other.run is not None)
+    working = {entry.name: entry.http_status for run in runs for entry in run.working}
+    working |= dict.fromkeys(listening, 0) | {
+        name: status for name, status in statuses.items() if has_responded(status)
+    }
+    entries = tuple(WorkingEntryPoint(*entry) for entry in islice(working.items(), _MAX_ENTRY_POINTS))
+    return with_run(state.deploy, regression_test=RegressionTest.RECORDED, working=entries)
+
+
+def is_waived(state: DeployState, service: Service) -> bool:
+    """Return whether `--allow-regressions` is news to an unchanged service, whose version may be waiting for it."""
+    is_proven = service.verdict is not None and service.verdict.is_proven
+    is_judged = not (is_proven or service.allows_regressions or service.spec.mode.kind.is_job)
+    return state.run.allows_regressions and is_judged
+
+
+def baseline_for(state: DeployState, step: DeployStep) -> Baseline | None:
+    """Return what a deploy has a service judged against; None to leave that to the service's own tasks."""
+    spec = step.spec
+    if spec is None or spec.mode.kind.is_job:
+        return None
+    if state.run.allows_regressions:
+        return ALLOWED
+    if step.service is not None or state.run.regression_test is RegressionTest.NOT_STARTED or not gets_baseline(spec):
+        return None
+    requests, smoke_test = entry_point_requests(spec), first_request(spec)
+    taken = [(requests[entry.name], entry.http_status) for entry in state.run.working if entry.name in requests]
+    if not taken and not any(event.successor == spec.name for event in state.run.events):
+        return None
+    status = next((status for request, status in taken if request == smoke_test), 0)
+    return Baseline(ports=tuple(sorted({request.port for request, _ in taken})), http_status=status)
+
+
+def next_step(state: DeployState) -> Step | None:
+    """Return the next step of the test, once every service has its verdict; None if it has passed, or there is none."""
+    run = state.run
+    if run.regression_test in (RegressionTest.NOT_STARTED, RegressionTest.PASSED):
+        return None
+    responded = {entry.name for entry in run.working if entry.http_status}
+    tested = {
+        name: _addressed(state.view, service, request)
+        for name, service, request in _entry_points(state)
+        if name in responded and request.is_http and _is_tested(state, service)
+    }
+    if not tested:
+        return _passed(state)
+    if run.regression_test is RegressionTest.RECORDED:
+        return with_run(state.waiting(""), regression_test=RegressionTest.RUNNING, testing_since=state.now_s)
+    is_early = 0 <= state.now_s - run.testing_since < _PROPAGATION_S
+    return state.deploy if is_early else Probe(tested, _TEST_TIMEOUT_S, _with_responses)
+
+
+def out_of_traffic(deploy: StackDeploy) -> Collection[str]:
+    """Return the names of the services that a deploy keeps out of traffic, until it has removed them or has failed."""
+    run = deploy.run
+    if run is None or not deploy.is_active or run.phase is not DeployPhase.APPLYING:
+        return ()
+    return run.pruned if run.regression_test >= RegressionTest.RUNNING else ()
+
+
+def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDeploy:
+    name = next((name for name, status in statuses.items() if not has_responded(status)), None)
+    if name is None:
+        return _passed(state)
+    waiting = state.waiting(f"waits for {name} to respond again")
+    if any(_is_starting(state, service) for service in stack_services(state.view, state.deploy.stack)):
+        return with_run(waiting, failing_since=0.0)
+    since = min(state.run.failing_since or state.now_s, state.now_s)
+    if state.now_s < since + FAILING_S:
+        return with_run(waiting, failing_since=since)
+    before = next(entry.http_status for entry in state.run.working if entry.name == name)
+    now = f"responds with {statuses[name]}" if statuses[name] > 0 else "does not respond"
+    # A single change is the cause. Among several, a new image that may have migrated data is not presumed to be.
+    changed = [event for event in state.latest.values() if event.kind in _CHANGES]
+    failed = (changed[0].name,) if len(changed) == 1 and changed[0].kind is not DeployEventKind.CREATED else ()
+    message = f"{name} {now}, but responded with {before} before this deploy; {REGRESSION_HINT}"
+    return undoing(state.deploy, message, state.now_s, failed)
+
+
+def _passed(state: DeployState) -> StackDeploy:
+    """Return the deploy after its test, with a warning for each service that no longer listens on any port."""
+    note = "it listens on no TCP port, unlike the previous version; unless that is intended, see its logs"
+    is_late = bool(state.run.waits_for) and state.run.regression_test is RegressionTest.RUNNING  # a slow start is over
+    updated = (state.service(event.name) for event in state.latest.values() if event.kind is DeployEventKind.UPDATED)
+    silent = [service for service in filter(None, updated) if not is_late and _has_stopped_listening(state, service)]
+    warnings = (DeployEvent(DeployEventKind.WARNING, service.name, note=note) for service in silent)
+    events = (*state.run.events, *warnings)  # no change, so the wait for an unchanged service does not start again
+    return with_run(state.deploy, events=events, regression_test=RegressionTest.PASSED, failing_since=0.0)
+
+
+def _has_stopped_listening(state: DeployState, service: Service) -> bool:
+    """A service with ports gets a warning for each that is closed instead."""
+    if service.baseline is None or not service.baseline.has_listened:
+        return False
+    ready = [task for task in state.view.find(TASKS, "service_id", service.id) if task.is_endpoint]
+    return bool(ready) and not any(task.has_listened or task.host_ports for task in ready)
+
+
+def _is_tested(state: DeployState, service: Service) -> bool:
+    event = state.latest.get(service.name)
+    is_changed = event is not None and event.kind in _CHANGES
+    return service.name not in state.run.pruned and not (is_changed and is_unmonitored(service.spec))
+
+
+def _is_starting(state: DeployState, service: Service) -> bool:
+    """Return whether a service's slow start, or the loss of its node, may explain a failure. That has a deadline."""
+    if service.name in state.run.pruned or state.now_s >= state.run.testing_since + DEFAULT_DEADLINE_S:
+        return False
+    view = state.view
+    tasks = view.find(TASKS, "service_id", service.id)
+    if any(task.is_wanted and _is_down(view, task.node_id) for task in tasks):
+        return True
+    return restarting_until(service, tasks, state.now_s, will_listen=_may_be_new_server(state, service)) >= state.now_s
+
+
+def _may_be_new_server(state: DeployState, service: Service) -> bool:
+    """Nothing tells a new server without ports from a worker, except that it is depended on, or may be a rename."""
+    event = state.latest.get(service.name)
+    if event is None or event.kind is not DeployEventKind.CREATED:
+        return False
+    is_needed = any(row.desired and service.name in row.desired.after for row in state.staged.values())
+    return service.spec.task.runtime is Runtime.CONTAINER and (is_needed or bool(state.run.pruned))
+
+
+def _is_down(view: StoreView, node_id: str) -> bool:
+    return (node := view.get(NODES, node_id)) is not None and node.state is NodeState.DOWN
+
+
+def _entry_points(state: DeployState) -> Iterator[tuple[str, Service, SmokeTest]]:
+    """Yield the name, the service and the request of each entry point of the stack that should have a task."""
+    for service in stack_services(state.view, state.deploy.stack):
+        kind = service.spec.mode.kind
+        if not kind.is_job and (kind.is_global or service.desired_replicas):
+            yield from ((name, service, request) for name, request in entry_point_requests(service.spec).items())
+
+
+def _addressed(view: StoreView, service: Service, request: SmokeTest) -> list[SmokeTest]:
+    """Return copies of a request with the addresses of a few ready tasks that listen on its port."""
+    target, requests = TargetPort(request.port), []
+    for task, aliases in serving_tasks(view, service):
+        own, node = aliases.get(target, target), view.get(NODES, task.node_id)
+        # A port that is bound to an address of its own may be on its node's loopback.
+        ports = (port for port in task.host_ports if port.target_port == own and port.address in ("", WILDCARD_ADDRESS))
+        if task.ready and own not in task.closed_ports and node is not None and (port := next(ports, None)):
+            requests.append(replace(request, reference_address=node.data_addr, reference_port=port.port))
+        if len(requests) == _MAX_TASKS:
+            break
+    return requests

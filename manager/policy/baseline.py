@@ -1,0 +1,93 @@
+"""What worked before a service's update, and what that requires of the new version. Pure.
+
+The write of a new version records a `Baseline` from the tasks that are about to be replaced. They may be gone by the
+time that it is needed, as after a stop-first update with a short task history.
+
+    before                        the new version is bad if it                   judged by
+    a task ran steadily           exits early, even with code 0                  `swarmpy.model.run_once`
+    it listened beyond loopback   listens only on loopback                       `loopback_problem`
+    it served a port              does not, and the port is routed or published  `served_ports.py`
+
+A stack's deploy also tests its routes and published ports: see `manager/deploys/regressions.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.manager.policy.served_ports import served_by_task
+from swarmpy.manager.policy.undo import finished_tasks
+from swarmpy.manager.policy.update_policy import is_trying_new_version
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
+from swarmpy.model.endpoints import Transport
+from swarmpy.model.restart import BACKOFF_RESET_S
+from swarmpy.model.run_once import is_unfinished_exit
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import Runtime
+from swarmpy.model.task import Task
+from swarmpy.model.verdict import Baseline, VerdictState
+
+REGRESSION_HINT: Final = "if that is intended, add --allow-regressions"
+_NO_MONITORING_S: Final = 0.001
+"""The shortest monitor period of a stack file, in which 0 selects the default."""
+_MAX_PORTS: Final = 32
+_FIRST_VERDICT_S: Final = 10.0
+"""A verdict that has been pending since this soon after a service's creation is its first."""
+
+
+def is_unmonitored(spec: ServiceSpec) -> bool:
+    return spec.update.monitor_s <= _NO_MONITORING_S
+
+
+def gets_baseline(spec: ServiceSpec) -> bool:
+    """Return whether a spec leaves it to the safe defaults to judge its version against what worked before."""
+    return spec.omitted is not None and not spec.mode.kind.is_job and not is_unmonitored(spec)
+
+
+def record_baseline(view: StoreView, service: Service, spec: ServiceSpec, now_s: float) -> Baseline | None:
+    """Return the baseline for a version that replaces the service's current one."""
+    if not (service.has_safe_defaults and gets_baseline(spec)) or cluster_level(view) < features.BASELINES:
+        return None
+    if is_trying_new_version(service) and service.baseline is not None and not service.allows_regressions:
+        return service.baseline  # the current version has not proved itself, so the next one may be its fix
+    ready = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
+    is_proven = service.verdict is not None and service.verdict.is_proven
+    is_steady = any(is_proven or task.ready_since + BACKOFF_RESET_S < now_s for task in ready)
+    ports = {port.port for task in ready for port in served_by_task(task, {}) if port.transport is Transport.TCP}
+    ports.update(port for task in ready if task.has_listened for port in task.listening_ports)
+    has_listened = bool(ports) or any(task.has_listened for task in ready)
+    return Baseline(
+        was_running=is_steady and all(map(is_unfinished_exit, finished_tasks(view, service))),
+        has_listened=has_listened and spec.task.runtime is Runtime.CONTAINER,  # nodes do not observe processes
+        ports=tuple(sorted(ports)[:_MAX_PORTS]),
+    )
+
+
+def is_taking_over(service: Service) -> bool:
+    """Return whether a new service has a predecessor, and awaits its first verdict. It is judged as an update."""
+    if service.baseline is None or service.allows_regressions or service.updated_at != service.created_at:
+        return False
+    verdict = service.current_verdict
+    is_first = verdict is None or verdict.decided_at < service.created_at + _FIRST_VERDICT_S
+    return service.spec_version == 1 and is_first and (verdict is None or verdict.state is VerdictState.PENDING)
+
+
+def loopback_problem(service: Service, task: Task) -> str:
+    """Return the problem of a task that listens only on loopback, although the previous version listened beyond it."""
+    baseline = service.baseline
+    if baseline is None or not baseline.has_listened or task.spec_version != service.spec_version:
+        return ""
+    if task.has_listened or not task.listening_ports or served_by_task(task, {}):
+        return ""
+    port = min(task.listening_ports, key=lambda port: port not in baseline.ports)
+    return f"the program listens on port {port} of loopback only: make it listen on 0.0.0.0"
+
+
+def has_moved_to_loopback(service: Service, task: Task) -> bool:
+    """Return whether a task has its predecessor's port on loopback. A slow start may open another, as for debugging."""
+    if service.baseline is None or task.is_initializing or not loopback_problem(service, task):
+        return False
+    return not service.baseline.ports or any(port in service.baseline.ports for port in task.listening_ports)
