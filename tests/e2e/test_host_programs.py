@@ -266,6 +266,10 @@ async def test_containerd_is_upgraded_without_disturbing_tasks_or_connections(se
     await cli("service", "update", "-d", "--force", "web")
     await server.wait_for_update("web")
     assert (await cli("service", "exec", "web", "echo", "hello")).out == "hello\n"
-    version = (await server.client.nodes.get("node1")).description.container_runtime
-    assert version == (await server.client.node.info()).description.container_runtime
+
+    async def reported_version():
+        version = (await server.client.nodes.get("node1")).description.container_runtime
+        return version == (await server.client.node.info()).description.container_runtime and version
+
+    version = await server.until(reported_version, what="the managers know the version of the new containerd")
     print(f"{version}: a crash, a deploy and a command had worked after {time.monotonic() - upgraded_s:.1f} s")

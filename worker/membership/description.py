@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock
 from swarmpy.model.firewall import FirewallReport
 from swarmpy.model.mesh import MeshReport
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
 
 _KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, Capability.ROUTE_OPTIONS)
 """Connections are still drained while tasks stop, and routes must outlast a reboot."""
+_MAX_RUNTIME_RETRY_S: Final = 300.0
 
 
 class NodeDescriber:
@@ -38,12 +41,17 @@ class NodeDescriber:
         self._reported_firewall_problems: tuple[str, ...] = ()
         self._reported_reboot_status: tuple[str, ...] = ()
         self._reported_mesh: MeshReport | None = None
+        self._lacks_container_runtime = asyncio.Event()
         self.is_leaving = False
         self.image_port = 0
 
     async def describe(self) -> NodeDescription:
         description = await self._runtime.describe()
         self._reported_subnets, self._reported_mesh = frozenset(description.subnets), description.mesh
+        if description.container_runtime:
+            self._lacks_container_runtime.clear()
+        else:
+            self._lacks_container_runtime.set()
         if (networks := self._runtime.networks) is not None:
             self._reported_firewall_problems = networks.problems
             description = replace(description, firewall_problems=networks.problems)
@@ -66,7 +74,21 @@ class NodeDescriber:
             group.create_task(self._report_hostname(session))
             group.create_task(self._report_programs(session))
             if self._runtime.api is not None:
+                group.create_task(self.report_container_runtime(session))
                 group.create_task(_report_volume_drivers(session, self._runtime.api.containers.volume_drivers))
+
+    async def report_container_runtime(self, session: Session) -> None:
+        """Report containerd's version once it responds, if it was restarting or slow when the node was described."""
+        while True:
+            await self._lacks_container_runtime.wait()
+            for attempt in itertools.count():
+                await self._clock.sleep(exponential_s(attempt, base_s=1.0, cap_s=_MAX_RUNTIME_RETRY_S))
+                if not self._lacks_container_runtime.is_set():
+                    break
+                if (await self._runtime.describe()).container_runtime:
+                    self._lacks_container_runtime.clear()
+                    session.resend_description("containerd responds again")
+                    break
 
     async def _report_routes(self, session: Session) -> None:
         """Report newly routed subnets to the managers, so that they do not allocate them to task networks."""
