@@ -31,20 +31,24 @@ def avoided_backends(
         neighbours: the tasks' addresses on networks, by task ID.
     """
     lost = [backend for backend in backends if is_named(backend, unreachable_nodes)]
-    usable = [one for one in backends if not (one.starting or one.node_is_down or is_named(one, unreachable_nodes))]
+    usable = [
+        backend
+        for backend in backends
+        if not (backend.starting or backend.node_is_down or is_named(backend, unreachable_nodes))
+    ]
     avoided: list[Backend] = []
     for version in dict.fromkeys(map(_version, lost)):
-        others = [one for one in usable if _version(one) in _replacements(version)]
+        others = [backend for backend in usable if _version(backend) in _replacements(version)]
         if not others:
             continue
-        served = set[TargetPort | str]().union(*(_served(one, neighbours) for one in others))
-        closed_on_all = set(others[0].closed_ports).intersection(*(one.closed_ports for one in others))
+        served = set[TargetPort | str]().union(*(_served(backend, neighbours) for backend in others))
+        closed_on_all = set(others[0].closed_ports).intersection(*(backend.closed_ports for backend in others))
         avoided += (
-            one
-            for one in lost
-            if _version(one) == version
-            and _served(one, neighbours) <= served
-            and closed_on_all.issubset(one.closed_ports)
+            backend
+            for backend in lost
+            if _version(backend) == version
+            and _served(backend, neighbours) <= served
+            and closed_on_all.issubset(backend.closed_ports)
         )
     return avoided
 

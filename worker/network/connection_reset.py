@@ -94,11 +94,11 @@ class KernelConnections:
     async def _probe(
         self, sockets: Mapping[TaskAddress, socket.socket], source: str
     ) -> dict[TaskAddress, TcpProbeResult]:
-        targets = {one: PortAddress(one.address, one.port or CLOSED_TASK_PORT) for one in sockets}
-        by_target = {target: sockets[one] for one, target in targets.items()}
+        targets = {task: PortAddress(task.address, task.port or CLOSED_TASK_PORT) for task in sockets}
+        by_target = {target: sockets[task] for task, target in targets.items()}
         with _os_errors():
             results = await probe_ports([*by_target], source=source, clock=self._clock, open_socket=by_target.pop)
-        return {one: results[target] for one, target in targets.items()}
+        return {task: results[target] for task, target in targets.items()}
 
     async def reset(self, addresses: Collection[TaskAddress]) -> int:
         """Reset all connections to the addresses, and return how many there were.
