@@ -46,6 +46,7 @@ class DataObserver(TaskObserver):
         self._ticked_writes: dict[str, int] = {}
 
     def ticked(self) -> None:
+        super().ticked()
         self._follow_transfers()
         self._check_backups()
         self.lineage.count_writes()

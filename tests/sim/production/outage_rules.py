@@ -36,7 +36,6 @@ class Start:
     Attributes:
         run: the number of its job's run.
         boot: how often its node had booted.
-        is_reported: whether its node had a session. Otherwise the managers may give it up as not started.
         may_be_repeated: whether it is a job's task whose node has been silent for long enough.
     """
 
@@ -44,7 +43,6 @@ class Start:
     at: float
     run: int
     boot: int
-    is_reported: bool
     may_be_repeated: bool = False
 
 
@@ -95,7 +93,7 @@ class OutageObserver:
         self._log(f"{_label(process)} starts")
         self._check_only_copy(process)
         task, worker = self.cluster.store.view().get(TASKS, process.id), self.cluster.workers[process.node]
-        start = Start(process, self.cluster.clock.now(), task.iteration, worker.boots, worker.has_session)
+        start = Start(process, self.cluster.clock.now(), task.iteration, worker.boots)
         if name in JOBS:
             self._check_repetition(start)
         elif not self._is_expected_to_stop(process):
@@ -111,7 +109,7 @@ class OutageObserver:
 
     def stopping(self, process: Process) -> None:
         self._log(f"{_label(process)} is told to stop: {process.reason}")
-        if self._is_expected_to_stop(process) or not self.starts[process.id].is_reported:
+        if self._is_expected_to_stop(process):
             return
         others = [other for other in self._slot_of(process) if other.desired <= TaskState.RUNNING]
         # An order cannot be taken back, so a replacement also counts if it has failed since.

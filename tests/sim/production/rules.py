@@ -39,6 +39,7 @@ class TaskObserver:
     def __init__(self, model: Model) -> None:
         self._model = model
         self._followed_transfers: set[str] = set()
+        self._missing_at_order: dict[str, list[int]] = {}
 
     def attach(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
@@ -70,7 +71,7 @@ class TaskObserver:
             return  # it was missing itself when it was stopped, and its node learns of that only now
         if self._model.waiver.covers(self.cluster, process):
             return
-        if missing := self._missing_members(process):
+        if missing := self._missing_at_order.get(process.id, self._missing_members(process)):
             self._model.violations.append(
                 f"rule 3: member {process.slot} was stopped ({process.reason}) while {missing} was missing"
             )
@@ -78,7 +79,8 @@ class TaskObserver:
     def _missing_members(self, process: Process) -> list[int]:
         """A member that has only just vanished does not count: the manager cannot know yet."""
         tasks = self.cluster.store.view().find(TASKS, "service_id", process.version.service_id)
-        ready = {task.slot for task in tasks if task.ready and self.cluster.node(task.node_id).state is NodeState.READY}
+        up = {node.id for node in self.cluster.store.view().all(NODES) if node.state is NodeState.READY}
+        ready = {task.slot for task in tasks if task.ready and task.node_id in up}
         return sorted({1, 2, 3} - {process.slot} - ready)
 
     def _check_last_good_task(self, process: Process) -> None:
@@ -109,7 +111,12 @@ class TaskObserver:
         """No rule of this class concerns a pause."""
 
     def ticked(self) -> None:
-        """No rule of this class concerns a write."""
+        """Note the missing members when a stop is ordered for a node without a session, which learns of it later."""
+        view = self.cluster.store.view()
+        for worker in (worker for worker in self.cluster.workers.values() if not worker.has_session):
+            for process in (process for process in worker.processes.values() if process.version.name == QUORUM):
+                if (task := view.get(TASKS, process.id)) is not None and not task.is_wanted:
+                    self._missing_at_order.setdefault(process.id, self._missing_members(process))
 
 
 async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
@@ -143,8 +150,8 @@ async def _check_data_issues(cluster: SimulatedCluster, model: Model) -> None:
 def _check_crashes(cluster: SimulatedCluster) -> None:
     for task in cluster.store.view().all(TASKS):
         if any(at > task.created_at for at in task.crash_times):  # earlier ones are inherited
-            codes = {run.exit_code for run in (task, task.local_restarts) if run}
-            assert 1 in codes, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
+            has_crashed = task.exit_code == 1 or any(task.id in node.crashed_tasks for node in cluster.workers.values())
+            assert has_crashed, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
 
 
 def _check_verdicts(cluster: SimulatedCluster) -> None:

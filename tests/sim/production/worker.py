@@ -168,6 +168,7 @@ class Worker:
     def __init__(self, name: str, clock: Clock, observer: Observer) -> None:
         self.name, self._clock, self._observer = name, clock, observer
         self.processes: dict[str, Process] = {}
+        self.crashed_tasks: set[str] = set()
         self.volumes: dict[str, VolumeCopy] = {}
         self.removals: set[str] = set()
         self.endpoints = EndpointTable()
@@ -337,6 +338,7 @@ class Worker:
             self._forget_if_withdrawn(process)
 
     def crash(self, process: Process) -> None:
+        self.crashed_tasks.add(process.id)
         self._exit(process, state=TaskState.FAILED, exit_code=1, error="exit code 1")
 
     def _exit(self, process: Process, **fields) -> None:
