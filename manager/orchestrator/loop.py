@@ -37,7 +37,7 @@ from swarmpy.model import features
 from swarmpy.model.members import has_members
 from swarmpy.model.place import SlotId
 from swarmpy.model.service import MemberWait, Service
-from swarmpy.model.states import NodeState, UpdateState
+from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.model.volume_claim import VolumeClaim
@@ -141,9 +141,7 @@ class Orchestrator:
             # A claim that was released, acknowledged or superseded no longer keeps a task on a node that is down.
             capacity_added |= any(map(_may_untie_task, commit.changes_to(VOLUME_CLAIMS)))
         if capacity_added:
-            for node in self._store.view().all(NODES):
-                if node.state is NodeState.DOWN:
-                    self._queue_node_tasks(node.id)
+            queue.queue_slots_awaiting_data()
 
     def _queue_node_tasks(self, node_id: str) -> None:
         """Queue the slots of a node's tasks for reconciliation."""
@@ -172,6 +170,7 @@ class Orchestrator:
         step = NO_STEP if progress is None else self._next_step(context, progress, members)
         await self._record_member_wait(service, members, step.wake_at)
         groups += [group async for group in _iter_yielding(step.groups)]
+        self._queue.awaiting_data.update((service_id, slot) for slot in context.slots_awaiting_data)
         verdict = await self._judge(service, step)
         decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release, verdict)
         if groups or decision.changes_service:

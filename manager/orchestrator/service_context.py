@@ -51,7 +51,11 @@ class NodeEffectOnTask(enum.Enum):
 
 
 class ServiceContext:
-    """A service and the related cluster state at one moment. Nodes and versions are looked up lazily."""
+    """A service and the related cluster state at one moment. Nodes and versions are looked up lazily.
+
+    Attributes:
+        slots_awaiting_data: the slots that have so far been found to need the data on a node that is down.
+    """
 
     def __init__(
         self,
@@ -100,8 +104,9 @@ class ServiceContext:
         self._slot_tasks, self._served_ports, self._is_silent = slot_tasks, served_ports, is_silent
         self._affinity, self._stays = affinity, stays
         self._is_failing_requests = is_failing_requests
+        self.slots_awaiting_data: set[SlotId] = set()
         self._data: dict[str, SlotData] = {}
-        self._needed: dict[str, bool] = {}
+        self._rulings: dict[tuple[str, TaskState, TaskState], Ruling] = {}
         self._differs: dict[int, bool] = {}
         self._is_previous: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
@@ -218,6 +223,12 @@ class ServiceContext:
         node = self.node(task.node_id) if task.node_id else None
         if not task.node_id or (node is not None and node.state is not NodeState.DOWN):
             return UNAFFECTED
+        key = task.id, task.state, task.desired_state  # a plan also asks about the task as it would be afterwards
+        if key not in self._rulings:
+            self._rulings[key] = self._rule_on(task, node)
+        return self._rulings[key]
+
+    def _rule_on(self, task: Task, node: Node | None) -> Ruling:
         spec, data = self.service.spec, SlotData.NONE if node is None else self._slot_data(task)
         ruling = rule_on_task(spec, task, node, self.now, data=data)
         if ruling.fate is TaskFate.AWAITS_NETWORK and self._is_needed(task):
@@ -243,24 +254,24 @@ class ServiceContext:
             affinity = VolumeNodeAffinity() if version is None else self._affinity(task, version)
             if any(claim.is_released and claim.task_id == task.id for claim in affinity.claims):
                 self._data[task.id] = SlotData.ABANDONED
+            elif affinity.binding and affinity.binding[0].node_id == task.node_id:
+                self._data[task.id] = SlotData.REQUIRED
+                self.slots_awaiting_data.add(task.place)
             else:
-                is_bound = bool(affinity.binding) and affinity.binding[0].node_id == task.node_id
-                self._data[task.id] = SlotData.REQUIRED if is_bound else SlotData.NONE
+                self._data[task.id] = SlotData.NONE
         return self._data[task.id]
 
     def _is_needed(self, task: Task) -> bool:
         """Return whether to replace a task although its node is presumed to be only cut off."""
-        if task.id not in self._needed:
-            is_unproven = not task.is_endpoint or is_canary(self.service, task)
-            # An update's handover continues by its own rules, and must use up the parallelism.
-            is_being_updated = self.is_outdated(task) and not self.is_paused
-            self._needed[task.id] = (
-                (task.place == self._first_slot_to_replace and self._is_replica(task))
-                or (is_unproven and is_update_open(self.service))  # the update would reach its deadline first
-                or self._are_requests_failing
-                or (self._has_replacement(task) and not is_being_updated)
-            )
-        return self._needed[task.id]
+        is_unproven = not task.is_endpoint or is_canary(self.service, task)
+        # An update's handover continues by its own rules, and must use up the parallelism.
+        is_being_updated = self.is_outdated(task) and not self.is_paused
+        return (
+            (task.place == self._first_slot_to_replace and self._is_replica(task))
+            or (is_unproven and is_update_open(self.service))  # the update would reach its deadline first
+            or self._are_requests_failing
+            or (self._has_replacement(task) and not is_being_updated)
+        )
 
     def _has_replacement(self, task: Task) -> bool:
         later = (other for other in self._slot_tasks(task.place) if other.created_at > task.created_at)

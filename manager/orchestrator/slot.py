@@ -172,7 +172,7 @@ def _plan_lost_tasks(context: ServiceContext, tasks: Sequence[Task], plan: SlotP
     for task in tasks:
         if not task.is_wanted or not context.is_lost(task):
             continue
-        is_useful = task.state is TaskState.RUNNING or _must_not_rerun(context, task)
+        is_useful = task.desired_state is TaskState.RUNNING or _must_not_rerun(context, task)  # it may have started
         may_continue = is_useful and context.ruling(task).fate is TaskFate.REPLACEABLE
         if may_continue and not any(_takes_over_from_lost(context, other, task) for other in tasks):
             plan.waits = True

@@ -32,6 +32,7 @@ class WorkQueue:
     are being rebalanced and are reconciled in full whenever a node changes. Those in `awaiting_members` are reconciled
     on every change of their tasks, since any member may be the one that they wait for. Those in `judging` are
     judged again on every change of their tasks, and those in `suspects` have a task that has failed.
+    The slots in `awaiting_data` have their data on a node that is down. Another node or a changed claim may free them.
     """
 
     def __init__(self) -> None:
@@ -43,6 +44,7 @@ class WorkQueue:
         self.global_jobs: set[str] = set()
         self.rebalancing: set[str] = set()
         self.awaiting_members: set[str] = set()
+        self.awaiting_data: set[SlotKey] = set()
         self.judging: set[str] = set()
         self.suspects: set[str] = set()
         self.timers = ReconcileTimers()
@@ -112,6 +114,11 @@ class WorkQueue:
     def task_on_changed_node(self, task: Task) -> None:
         if task.state <= TaskState.RUNNING:
             self.slots[task.service_id].add(task.place)
+
+    def queue_slots_awaiting_data(self) -> None:
+        while self.awaiting_data:
+            service_id, slot = self.awaiting_data.pop()
+            self.slots[service_id].add(slot)
 
     def set_waiting(self, key: SlotKey, waits: bool, wake_at: float | None) -> None:
         """Record whether to follow a slot's task changes, and the wall-clock time at which to recheck the slot."""
