@@ -44,6 +44,7 @@ from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.manager.volumes.image_volumes import tasks_to_resend
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
+from swarmpy.model.absence import node_absence
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import AbsenceCause, Node, client_addresses
 from swarmpy.model.route_status import EdgeNodeStatus
@@ -129,7 +130,12 @@ class Dispatcher:
     @property
     def heartbeat_period_s(self) -> float:
         """The heartbeat period for a session that starts now."""
-        return heartbeat_period(len(self._heartbeats), self.spec.heartbeat_period_s)
+        return self._period_for_all_nodes(self.spec.heartbeat_period_s)
+
+    def _period_for_all_nodes(self, at_least_s: float) -> float:
+        """Return the heartbeat period that the nodes need together, including those that are about to return."""
+        nodes = max(len(self._heartbeats), len(self._sessions) + self.reconnects.missing_count)
+        return heartbeat_period(nodes, at_least_s)
 
     @property
     def view(self) -> StoreView:
@@ -170,6 +176,8 @@ class Dispatcher:
             session.defer_stops()
         self.claims.set_volumes(session.node_id, None)
         self.record_heartbeat(session)
+        if _is_presumed_cut_off(node):
+            self._heartbeats.expect_first_heartbeat(node.id, session.last_heartbeat_s, session.heartbeat_period_s)
         return older
 
     def unregister(self, session: WorkerSession) -> None:
@@ -186,7 +194,7 @@ class Dispatcher:
         If the cluster has grown since the session began, it gets the longer timeout of newer sessions.
         """
         session.last_heartbeat_s = self._clock.monotonic()
-        period_s = heartbeat_period(len(self._heartbeats), session.heartbeat_period_s)
+        period_s = self._period_for_all_nodes(session.heartbeat_period_s)
         self._heartbeats.record(session.node_id, session.last_heartbeat_s, period_s)
 
     def record_backup_heartbeat(self, node_id: str, boot_id: str) -> None:
@@ -212,7 +220,7 @@ class Dispatcher:
         """Return whether a node has no session or an overdue heartbeat, so that its tasks' status may be stale."""
         if (session := self._sessions.get(node_id)) is None:
             return True
-        period_s = heartbeat_period(len(self._heartbeats), session.heartbeat_period_s)
+        period_s = self._period_for_all_nodes(session.heartbeat_period_s)
         return self._clock.monotonic() - session.last_heartbeat_s > OVERDUE_AFTER_PERIODS * period_s
 
     def is_cut_off(self, node_id: str) -> bool:
@@ -511,9 +519,10 @@ class Dispatcher:
         while True:
             due_s = self._clock.monotonic() + HEARTBEAT_CHECK_INTERVAL_S
             await self._clock.sleep(HEARTBEAT_CHECK_INTERVAL_S)
+            await self.reconnects.throttle()
             now_s = self._clock.monotonic()
             if now_s - due_s > STALL_THRESHOLD_S:
-                # This process stalled, so heartbeats may be waiting unread. Do not blame the nodes for that.
+                # This process stalled or was busy with new sessions, so heartbeats may be waiting unread.
                 self._heartbeats.postpone(due_s, now_s)
                 await self._clock.sleep(self.heartbeat_period_s)
                 continue
@@ -607,7 +616,7 @@ class Dispatcher:
 
 
 def _is_presumed_cut_off(node: Node) -> bool:
-    return node.absence is not None and node.absence.cause is AbsenceCause.NETWORK
+    return (absence := node_absence(node)) is not None and absence.cause is AbsenceCause.NETWORK
 
 
 def _manager_addr(node: Node | None) -> str:

@@ -124,12 +124,12 @@ def node_address(node: Node | None) -> NodeAddress | None:
 
 def moved_nodes(commit: Commit) -> list[str]:
     """Return the IDs of the nodes whose tasks this commit makes reachable, unreachable, or reachable elsewhere."""
-    return [
-        one.id
-        for one in commit.changes_to(NODES)
-        if one.before and one.after
-        if (one.before.data_addr, one.before.is_off_mesh) != (one.after.data_addr, one.after.is_off_mesh)
-    ]
+    updates = (change for change in commit.changes_to(NODES) if change.before and change.after)
+    return [change.id for change in updates if _reachability(change.before) != _reachability(change.after)]
+
+
+def _reachability(node: Node | None) -> object:
+    return node and (node.data_addr, node.is_off_mesh, node.state is NodeState.DOWN)
 
 
 def changed_releases(commit: Commit) -> list[str]:
@@ -282,7 +282,6 @@ class EndpointSet:
             else:
                 self._nodes.pop(node_change.id, None)
             changed |= self._node_addresses.put(node_change.id, node_address(node_change.after))
-            changed |= self._follow_node_state(node_change.before, node_change.after)
         for cluster_change in cluster_changes:
             self._cluster = cluster_change.after
         if node_changes or cluster_changes:
@@ -296,15 +295,6 @@ class EndpointSet:
         """Return a node, unless traffic to it would go outside the mesh."""
         node = self._nodes.get(node_id)
         return None if node is None or node.is_off_mesh else node
-
-    def _follow_node_state(self, before: Node | None, after: Node | None) -> bool:
-        """Update the backends on a node that has gone down or come back, and return whether there are any."""
-        if before is None or after is None or (before.state is NodeState.DOWN) == (after.state is NodeState.DOWN):
-            return False
-        rows = [row for row in self._backends.rows if row.node_id == after.id]
-        for row in rows:
-            self._backends.put(row.task_id, msgspec.structs.replace(row, node_is_down=after.state is NodeState.DOWN))
-        return bool(rows)
 
     def _apply_tasks(self, commit: Commit, moved_tasks: Iterable[Task]) -> bool:
         """Update the rows of tasks, and return whether any changed."""

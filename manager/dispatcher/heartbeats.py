@@ -22,6 +22,7 @@ import math
 from collections.abc import Container, Iterable, Set
 from typing import Final, NamedTuple
 
+from swarmpy.model.absence import MAX_MISSED_IN_PARTITION
 from swarmpy.model.node import AbsenceCause
 
 OVERDUE_AFTER_PERIODS: Final = 1.25
@@ -33,8 +34,6 @@ MAX_TIMEOUT_FACTOR: Final = 8
 TIMEOUT_FACTOR_RESET_S: Final = 600.0
 """A node's timeout extension is reset after this long without a timeout."""
 
-MAX_MISSED_IN_PARTITION: Final = 15
-"""Missed heartbeats tolerated when most workers go silent at once; long enough for a network switch to reboot."""
 MIN_PARTITIONED_WORKERS: Final = 2
 
 RESTART_GRACE_S: Final = 60.0
@@ -104,6 +103,11 @@ class HeartbeatTracker:
         earliest_s = now_s + MIN_MISSED_AFTER_FAILOVER * period_s
         self._expected[node_id] = _Expectation(heard_s, period_s, due_s, max(deadline_s, earliest_s))
 
+    def expect_first_heartbeat(self, node_id: str, now_s: float, period_s: float) -> None:
+        """Give a node that returns from a partition time to repeat a handshake, which may time out on a busy leader."""
+        deadline_s = now_s + MAX_MISSED_IN_PARTITION * period_s
+        self._expected[node_id] = _Expectation(now_s, period_s, deadline_s, deadline_s)
+
     def expect_restart(self, node_id: str, now_s: float, period_s: float, silent_s: float = 0.0) -> None:
         """Give a node the restart grace period, of which `silent_s` has passed under earlier leaders."""
         timeout_s = max(RESTART_GRACE_S - silent_s, MAX_MISSED_AFTER_FAILOVER * period_s)
@@ -112,12 +116,9 @@ class HeartbeatTracker:
 
     def postpone(self, start_s: float, end_s: float) -> None:
         """Do not count a span of time against any node, because this manager could not receive heartbeats."""
-        delay_s = end_s - start_s
         for node_id, (heard_s, period_s, due_s, deadline_s) in self._expected.items():
-            if heard_s <= start_s:
-                self._expected[node_id] = _Expectation(
-                    heard_s + delay_s, period_s, due_s + delay_s, deadline_s + delay_s
-                )
+            delay_s = max(0.0, end_s - max(start_s, heard_s))
+            self._expected[node_id] = _Expectation(heard_s + delay_s, period_s, due_s + delay_s, deadline_s + delay_s)
 
     def forget(self, node_id: str) -> None:
         self._expected.pop(node_id, None)

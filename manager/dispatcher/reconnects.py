@@ -27,6 +27,10 @@ class ReconnectTracker:
         self._missing: set[str] = set()
         self._last_connect_s = -math.inf
 
+    @property
+    def missing_count(self) -> int:
+        return len(self._missing)
+
     def expect(self, node_ids: Iterable[str]) -> None:
         self._missing = set(node_ids)
 

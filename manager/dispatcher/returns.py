@@ -70,6 +70,6 @@ def may_keep_serving(view: StoreView, task: Task) -> bool:
 
 def _is_companion(node: Node, since: float) -> bool:
     """Return whether a node was marked down at about `since`, and may still send traffic to tasks."""
-    absence = node_absence(node)
-    sends_traffic = may_run_tasks(node) and Capability.DATA_PLANE in node.description.capabilities
-    return absence is not None and sends_traffic and abs(absence.since - since) <= TOGETHER_S
+    if Capability.DATA_PLANE not in node.description.capabilities or (absence := node_absence(node)) is None:
+        return False
+    return may_run_tasks(node) and abs(absence.since - since) <= TOGETHER_S

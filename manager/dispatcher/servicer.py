@@ -150,11 +150,16 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             self._broker.session_ended(older)
         try:
             self._record_applied(session, hello)
+            reports = _parse_reports(hello.reports)
+            if row is not None and row.state is NodeState.DOWN:
+                # Whether its tasks stay or are replaced is decided as soon as the node is up, by their stored statuses.
+                await self._dispatcher.statuses.write([(row.id, report) for report in reports])
+                reports = ()
             await self._store.update(_register_node(name.node_id, hello, description, source, self._clock.now()))
             if row is not None and row.is_off_mesh:  # it did not count until now, and may have come onto the mesh
                 self._record_applied(session, hello)
-            if hello.reports:
-                await self._queue_reports(session, 0, hello.reports)
+            if reports:
+                await self._queue_reports(session, 0, reports)
         except BaseException:
             self._close_session(session)
             raise
@@ -213,7 +218,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         if kind == "heartbeat" and message.heartbeat.wants_ack:
             session.acknowledge_heartbeat(self._dispatcher.heartbeat_period_s)
         elif kind == "status":
-            await self._queue_reports(session, message.status.sequence, message.status.reports)
+            await self._queue_reports(session, message.status.sequence, _parse_reports(message.status.reports))
         elif kind == "endpoints_applied":
             applied = message.endpoints_applied
             self._dispatcher.report_endpoints(session.node_id, applied.revision, applied.busy)
@@ -248,11 +253,16 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         elif kind == "hello":
             raise invalid("a session must have only one hello")
 
-    async def _queue_reports(self, session: WorkerSession, sequence: int, reports: Sequence[pb.TaskReport]) -> None:
-        rows = tuple(TaskStatusReport(r.task_id, from_proto(r.status, TaskStatus).in_short()) for r in reports)
+    async def _queue_reports(
+        self, session: WorkerSession, sequence: int, reports: tuple[TaskStatusReport, ...]
+    ) -> None:
         await self._dispatcher.statuses.put(
-            TaskStatusBatch(session.node_id, rows, lambda: session.acknowledge(sequence))
+            TaskStatusBatch(session.node_id, reports, lambda: session.acknowledge(sequence))
         )
+
+
+def _parse_reports(reports: Iterable[pb.TaskReport]) -> tuple[TaskStatusReport, ...]:
+    return tuple(TaskStatusReport(each.task_id, from_proto(each.status, TaskStatus).in_short()) for each in reports)
 
 
 async def _write_all(messages: Iterable[pb.ManagerMessage], context: Any) -> None:

@@ -90,18 +90,21 @@ class TaskStatusWriter:
                 await self._in_flight.acquire()
                 self._queued_bytes -= sum(batch.size_bytes for batch in batches)
                 self._has_capacity.set()
-                group.create_task(self._write(batches))
+                group.create_task(self._write_batches(batches))
 
-    async def _write(self, batches: Sequence[TaskStatusBatch]) -> None:
+    async def write(self, reports: Sequence[tuple[str, TaskStatusReport]]) -> None:
+        """Store reports now, each with the id of its node, and return once they are committed."""
+        # Go through the store even if nothing seems to change: the matching state may still be uncommitted, and the
+        # store then waits for it, so that the acknowledgement is never early.
+        await self._store.update_each(reports, partial(_write_status, self._quotes, self._clock.now()))
+        for node_id, (task_id, status) in reports:
+            if status.image_volumes:
+                record = partial(record_image_volumes, node_id, task_id, status.image_volumes)
+                await self._store.update_until_done(record)
+
+    async def _write_batches(self, batches: Sequence[TaskStatusBatch]) -> None:
         try:
-            # Go through the store even if nothing seems to change: the matching state may still be uncommitted, and the
-            # store then waits for it, so that the acknowledgement is never early.
-            reports = [(batch.node_id, report) for batch in batches for report in batch.reports]
-            await self._store.update_each(reports, partial(_write_status, self._quotes, self._clock.now()))
-            for node_id, (task_id, status) in reports:
-                if status.image_volumes:
-                    record = partial(record_image_volumes, node_id, task_id, status.image_volumes)
-                    await self._store.update_until_done(record)
+            await self.write([(batch.node_id, report) for batch in batches for report in batch.reports])
             for batch in batches:
                 batch.committed()
         finally:

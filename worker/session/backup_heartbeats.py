@@ -26,12 +26,11 @@ import grpc.aio
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.model.absence import MAX_MISSED_IN_PARTITION
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.rpc.status import TO_ANY_LEADER
 
 SILENT_AFTER_PERIODS: Final = 1.5
-DOWN_AFTER_PERIODS: Final = 15
-"""The timeout for nodes that fall silent together."""
 _ROUND_TRIP_STEPS: Final = 10
 """About how many iterations of the event loop it takes to send a heartbeat and to read its acknowledgement."""
 
@@ -45,14 +44,20 @@ class BackupHeartbeats:
 
     def __init__(self, managers: Callable[[], Sequence[str]], boot_id: str, clock: Clock) -> None:
         self._managers, self._boot_id, self._clock = managers, boot_id, clock
-        self._period_s = ClusterSpec().heartbeat_period_s
+        self.period_s = ClusterSpec().heartbeat_period_s
         self._acknowledged_s = clock.monotonic()
         self._expects_acks = True
         self._changed = asyncio.Event()
 
+    @property
+    def has_given_up(self) -> bool:
+        """Whether this node belongs to a large swarm, and has been silent for so long that it is marked down."""
+        silent_s = self._clock.monotonic() - self._acknowledged_s
+        return self.period_s > ClusterSpec().heartbeat_period_s and silent_s > MAX_MISSED_IN_PARTITION * self.period_s
+
     def on_session_start(self, period_s: float, *, acks_heartbeats: bool) -> None:
         """Note a new session. With a leader of an earlier release, it counts as acknowledged until it ends."""
-        self._period_s, self._expects_acks = period_s, acks_heartbeats
+        self.period_s, self._expects_acks = period_s, acks_heartbeats
         self.on_ack()
         self._changed.set()
 
@@ -64,16 +69,16 @@ class BackupHeartbeats:
 
     def on_ack(self, period_s: float = 0.0) -> None:
         """Note an acknowledgement. The leader names a longer period if the swarm has grown since the session began."""
-        if self._has_given_up():
+        if self.has_given_up:
             self._changed.set()
-        self._period_s = period_s or self._period_s
+        self.period_s = period_s or self.period_s
         self._acknowledged_s = self._clock.monotonic()
 
     async def run(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
         """Send heartbeats whenever they are needed, until cancelled."""
         while True:
             self._changed.clear()
-            if not self._expects_acks or self._has_given_up():
+            if not self._expects_acks or self.has_given_up:
                 await self._changed.wait()
             elif (remaining_s := self._remaining_s()) > 0:
                 await self._wait_for_silence(remaining_s)
@@ -88,23 +93,19 @@ class BackupHeartbeats:
         due_s = self._clock.monotonic() + duration_s
         await wait_with_timeout(self._clock, duration_s, self._changed.wait())
         if (lag_s := self._clock.monotonic() - due_s) > 0:
-            await wait_with_timeout(self._clock, min(_ROUND_TRIP_STEPS * lag_s, self._period_s), self._changed.wait())
-
-    def _has_given_up(self) -> bool:
-        silent_s = self._clock.monotonic() - self._acknowledged_s
-        return self._period_s > ClusterSpec().heartbeat_period_s and silent_s > DOWN_AFTER_PERIODS * self._period_s
+            await wait_with_timeout(self._clock, min(_ROUND_TRIP_STEPS * lag_s, self.period_s), self._changed.wait())
 
     def _remaining_s(self) -> float:
-        return self._acknowledged_s + SILENT_AFTER_PERIODS * self._period_s - self._clock.monotonic()
+        return self._acknowledged_s + SILENT_AFTER_PERIODS * self.period_s - self._clock.monotonic()
 
     async def _send_while_silent(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
         """Try all managers at once, and then keep to one that works, so that the leader gets each heartbeat once."""
         channels: dict[str, grpc.aio.Channel] = {}
         working: list[str] = []
         async with AsyncExitStack() as stack:
-            while self._remaining_s() <= 0 and not self._changed.is_set() and not self._has_given_up():
+            while self._remaining_s() <= 0 and not self._changed.is_set() and not self.has_given_up:
                 async with asyncio.TaskGroup() as group:
-                    group.create_task(wait_with_timeout(self._clock, self._period_s, self._changed.wait()))
+                    group.create_task(wait_with_timeout(self._clock, self.period_s, self._changed.wait()))
                     sends = {}
                     for address in working[:1] or self._managers():
                         if address not in channels:
@@ -116,7 +117,7 @@ class BackupHeartbeats:
         """Return whether the leader has accepted a heartbeat. The session reports why managers cannot be reached."""
         stub, request = dispatcher_pb2_grpc.DispatcherStub(channel), pb.BeatRequest(boot_id=self._boot_id)
         try:
-            await stub.Beat(request, timeout=self._period_s, metadata=TO_ANY_LEADER, wait_for_ready=True)
+            await stub.Beat(request, timeout=self.period_s, metadata=TO_ANY_LEADER, wait_for_ready=True)
         except grpc.RpcError:
             return False
         return True

@@ -55,6 +55,11 @@ from swarmpy.worker.task.runner import TaskRunner
 
 RETRY_BASE_S: Final = 0.1
 RETRY_CAP_S: Final = 4.0
+RETURN_SPREAD_PERIODS: Final = 5
+"""After a long outage, a large swarm's nodes return over this many heartbeat periods: about 50 nodes per second.
+
+A thousand simultaneous handshakes would make the leader miss its Raft heartbeats. A new leader waits for six periods.
+"""
 # An unreachable host fails sooner, at the 5 s connect timeout. This timeout is long because a manager is slow while a
 # thousand workers reconnect, and giving up early only adds to its load.
 OPEN_TIMEOUT_S: Final = 15.0
@@ -81,6 +86,18 @@ def ping_interval_s(heartbeat_s: float) -> float:
     A ping costs a manager as much as a heartbeat, and a new leader waits six periods for the node.
     """
     return min(max(PING_S, heartbeat_s), MAX_PING_INTERVAL_S)
+
+
+def retry_delay_s(failed_rounds: int, returning_period_s: float, rng: random.Random, *, was_open: bool) -> float:
+    """Return the delay before the next attempt to open a session.
+
+    Args:
+        failed_rounds: the result of `ManagerSelector.record_end`.
+        returning_period_s: the heartbeat period, if this node of a large swarm has been marked down; otherwise 0.
+    """
+    if returning_period_s and (failed_rounds or was_open):
+        return rng.uniform(0.0, RETURN_SPREAD_PERIODS * returning_period_s)
+    return full_jitter_s(failed_rounds - 1, rng, base_s=RETRY_BASE_S, cap_s=RETRY_CAP_S) if failed_rounds else 0.0
 
 
 class ManagerUnreachableError(SwarmError):
@@ -234,8 +251,9 @@ class Session:
                 self._callbacks.cloned()
             settled = was_open and now_s - started_s >= SETTLED_AFTER_S
             rounds = selector.record_end(self.last_error, (*self.managers, *self._moved_to), settled=settled)
-            if rounds:
-                await self._clock.sleep(full_jitter_s(rounds - 1, self._rng, base_s=RETRY_BASE_S, cap_s=RETRY_CAP_S))
+            returning_period_s = self._backup.period_s if self._backup.has_given_up else 0.0
+            if delay_s := retry_delay_s(rounds, returning_period_s, self._rng, was_open=was_open):
+                await self._clock.sleep(delay_s)
 
     def on_move_notice(self, notice: MoveNotice) -> None:
         """Also try the new address of one of this node's managers, until a session is open."""

@@ -7,7 +7,7 @@ import random
 import msgspec
 import pytest
 
-from swarmpy.manager.dispatcher.endpoints import EndpointSet, service_endpoint
+from swarmpy.manager.dispatcher.endpoints import EndpointSet, moved_nodes, service_endpoint
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -157,12 +157,7 @@ async def test_every_data_plane_converges_to_the_store(seed: int) -> None:
             for _ in range(80):
                 await store.update(lambda tx: random_change(rng, tx))
                 for commit in watch.drain():
-                    moved = [
-                        c.id
-                        for c in commit.changes_to(NODES)
-                        if c.before and c.after and c.before.data_addr != c.after.data_addr
-                    ]
-                    tasks = [t for n in moved for t in store.view().find(TASKS, "node_id", n)]
+                    tasks = [t for n in moved_nodes(commit) for t in store.view().find(TASKS, "node_id", n)]
                     endpoints.apply(commit, tasks)
                 if rng.random() < 0.5:
                     endpoints.publish()

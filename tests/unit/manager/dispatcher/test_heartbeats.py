@@ -141,6 +141,13 @@ def test_stall_of_the_leader_is_not_counted() -> None:
     assert wait_for_expiry(beats, 61.0) == 5.0
 
 
+def test_node_that_was_heard_during_a_stall_gets_its_whole_timeout_afterwards() -> None:
+    beats = HeartbeatTracker()
+    beats.record("a", 30.0, 2.0)
+    beats.postpone(1.0, 61.0)
+    assert wait_for_expiry(beats, 61.0) == 6.0
+
+
 @given(st.lists(st.tuples(st.sampled_from("aM"), st.floats(0, 3)), max_size=40))
 def test_node_expires_exactly_at_its_last_deadline(steps: list[tuple[str, float]]) -> None:
     beats, deadlines, now_s = HeartbeatTracker(), dict[str, float](), 0.0

@@ -6,10 +6,10 @@ from pathlib import Path
 
 from scripts.cluster import until
 from swarmpy.errors import Code
-from swarmpy.manager.store.tables import CLUSTERS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS
 from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.states import NodeState
-from tests.support.dispatcher_harness import ScriptedWorker, run_dispatcher
+from swarmpy.model.states import NodeState, TaskState
+from tests.support.dispatcher_harness import ScriptedWorker, report, run_dispatcher
 from tests.support.store import put
 
 
@@ -76,3 +76,10 @@ async def test_node_that_reconnects_while_being_marked_down_stays_ready(tmp_path
         assert harness.node().state is NodeState.READY
         assert harness.dispatcher.watermark.min_revision(99) == 1, "its data plane still counts"
         call.cancel()
+
+
+async def test_statuses_of_a_returning_node_are_stored_before_it_counts_as_up(tmp_path: Path) -> None:
+    async with run_dispatcher(tmp_path) as harness:
+        with harness.store.watch(NODES, TASKS) as watch:
+            async with harness.worker(reports=[report("t1", TaskState.FAILED)]):
+                assert [bool(commit.changes_to(TASKS)) for commit in watch.drain()] == [True, False]

@@ -267,3 +267,39 @@ async def test_returning_node_gets_the_endpoints_on_nodes_that_are_still_down(sw
         messages = dispatcher.messages_for(connect(dispatcher, "a"))
     (update,) = (decoder().decode(message.endpoints.update) for message in messages if message.HasField("endpoints"))
     assert [(backend.task_id, backend.node_is_down) for backend in update.backends] == [("kept", True)]
+
+
+async def test_heartbeat_period_allows_for_the_return_of_cut_off_nodes(swarm):
+    for start in range(0, 1000, 200):
+        absence = NodeAbsence(since=0.0, cause=AbsenceCause.NETWORK)
+        await swarm.add(map(str, range(start, start + 200)), state=NodeState.DOWN, absence=absence)
+    async with swarm.leader() as dispatcher:
+        assert dispatcher.heartbeat_period_s == 4.0
+
+
+async def test_returning_node_may_repeat_its_handshake_until_its_first_heartbeat(swarm):
+    await swarm.add("ab", state=NodeState.DOWN, absence=NodeAbsence(since=0.0, cause=AbsenceCause.NETWORK))
+    await swarm.add("cd")
+    async with swarm.leader() as dispatcher:
+        connect(dispatcher, "a")
+        connect(dispatcher, "b")
+        await swarm.add("ab")
+        dispatcher.record_heartbeat(dispatcher.get_session("b"))
+        for _ in range(70):
+            await swarm.clock.advance(1.0)
+            for name in "cd":
+                dispatcher.record_backup_heartbeat(name, "boot")
+        assert swarm.causes() == {"b": AbsenceCause.SILENT}
+
+
+async def test_no_node_is_marked_down_while_many_others_are_returning(swarm):
+    names = [f"w{number}" for number in range(200)]
+    await swarm.add(names, state=NodeState.DOWN, absence=NodeAbsence(since=0.0, cause=AbsenceCause.NETWORK))
+    await swarm.add(["slow"])
+    async with swarm.leader() as dispatcher:
+        for name in names[:40]:
+            connect(dispatcher, name)
+            await swarm.clock.advance(0.5)
+            for session in map(dispatcher.get_session, list(dispatcher.connected_nodes())):
+                dispatcher.record_heartbeat(session)
+        assert "slow" not in swarm.causes()

@@ -1,7 +1,9 @@
 from __future__ import annotations
 
+import random
+
 from swarmpy.errors import Code, NotLeaderError, SwarmError
-from swarmpy.worker.session.session import ManagerSelector, ManagerUnreachableError
+from swarmpy.worker.session.session import ManagerSelector, ManagerUnreachableError, retry_delay_s
 
 GONE = SwarmError(Code.UNAVAILABLE, "gone")
 MANAGERS = ("m1", "m2", "m3")
@@ -104,3 +106,18 @@ def test_leader_is_still_tried_if_no_follower_can_relay() -> None:
         error = ManagerUnreachableError("m3", "") if tried[-1] == "m3" else NotLeaderError("m3 leads", "m3")
         choice.record_end(error, MANAGERS, settled=False)
     assert tried == ["m2", "m3", "m1", "m2"]
+
+
+def test_nodes_of_a_large_swarm_spread_their_return_after_a_long_outage() -> None:
+    rng = random.Random(0)
+    for failed_rounds, was_open in ((0, True), (1, False)):
+        delays = [retry_delay_s(failed_rounds, 4.0, rng, was_open=was_open) for _ in range(1000)]
+        assert max(delays) < 6 * 4.0, "a new leader waits for six periods"
+        assert sum(delay_s < 1.0 for delay_s in delays) < 80
+    assert retry_delay_s(0, 4.0, rng, was_open=False) == 0.0, "a redirect to the leader is followed at once"
+
+
+def test_other_nodes_retry_at_once_until_a_round_has_failed() -> None:
+    rng = random.Random(0)
+    assert retry_delay_s(0, 0.0, rng, was_open=True) == 0.0
+    assert 0.0 < retry_delay_s(20, 0.0, rng, was_open=False) <= 4.0
