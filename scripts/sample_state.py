@@ -37,6 +37,7 @@ from swarmpy.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
+from swarmpy.model.states import NodeState
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.bind import PRIMARY, ZONE, credentials, named_command, new_key, write_zones
@@ -197,6 +198,8 @@ SETUP_COMMANDS: Final = (
     "commit stopped committed:1",
     "service create -d --process --name failing --mode replicated-job --restart-condition none"
     f" --label {STACK_LABEL}=shop -- /bin/false",
+    "service create -d --process --name single-copy --at-most-one --replicas 0 -- /bin/sleep 1000",
+    "service update -d --allow-regressions --env-add VERSION=2 single-copy",
     "service create -d --process --name deaf --publish 8083:8000 -- /bin/sleep 1000",
     # Without an ACME email, no CA is contacted.
     "swarm update --route-http-port 8880 --route-https-port 8443 --route-constraint node.labels.zone==a"
@@ -361,6 +364,7 @@ async def populate(cluster: Cluster) -> None:
     await _run_commands(node, POST_SNAPSHOT_COMMANDS)
     await until(lambda: _has_replicas(node, RUNNING), what="the services are running again")
     await node.cli("service", "scale", "files=1")  # waits for the task with the new secret
+    await _time_symptom(node)
     await _report_firewalls(cluster)
     await _begin_reboot(node, cluster[2])
     await node.cli("swarm", "update", "--firewall=false")  # the node that is down keeps its report
@@ -532,7 +536,7 @@ async def _deploy_project(node: Node, root: Path) -> None:
     await node.cli("swarm", "update", "--defaults", "safe")
     deploy = ("stack", "deploy", "--resolve-image", "never", "-c", str(file), "site")
     await node.cli(*deploy, environ={"VERSION": "1"})
-    await node.cli(*deploy, "pages", environ={"VERSION": "2"})
+    await node.cli(*deploy, "--allow-regressions", "pages", environ={"VERSION": "2"})
     await node.cli("stack", "rollback", "site")
 
 
@@ -580,6 +584,18 @@ async def _begin_deploy(node: Node, root: Path) -> None:
     file = root / "blog.yaml"
     await _deploy(node, file, BLOG_FILE % "old: *common")
     await _deploy(node, file, BLOG_FILE % "", "--prune", version=2)
+
+
+async def _time_symptom(node: Node) -> None:
+    """Leave a pending verdict with a symptom. It stays so for ten minutes, so this is one of the last steps."""
+    create = "service create -d --process --name unheard --publish 8085:8000 --constraint node.hostname==node2"
+    await _run_commands(node, [f"{create} -- /bin/sleep 1000"])
+
+    async def is_timed() -> bool:
+        verdict = (await node.client.services.get("unheard")).service.verdict
+        return verdict is not None and bool(verdict.symptoms)
+
+    await until(is_timed, what="the closed port is a symptom")
 
 
 async def _report_firewalls(cluster: Cluster) -> None:
@@ -648,6 +664,11 @@ async def _begin_reboot(node: Node, worker: Node) -> None:
     await node.cli("node", "reboot", "--detach", "--yes", "--force", worker.name)
     await until(is_ordered, what="the reboot is ordered")
     await asyncio.to_thread(worker.power_off)
+
+    async def is_down() -> bool:
+        return (await node.client.nodes.get(worker.name)).state is NodeState.DOWN
+
+    await until(is_down, what="the node's silence has been stored, and has ended in its absence")
 
 
 @asynccontextmanager

@@ -20,6 +20,7 @@ from swarmpy.manager.deploys.refusals import after_exception, after_refusal
 from swarmpy.manager.deploys.regressions import out_of_traffic
 from swarmpy.manager.deploys.results import deploy_urls, with_result
 from swarmpy.manager.deploys.steps import DeployState, Probe, Step, Write
+from swarmpy.manager.orchestrator.proof import REPORT_WAIT_S
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
@@ -54,6 +55,7 @@ class DeployTracker:
     def __init__(self, store: Store, clock: Clock, writes: DeployWrites, send: SendRequest) -> None:
         self._store, self._clock, self._writes, self._send = store, clock, writes, send
         self._probing: set[str] = set()
+        self._probes_from_s = clock.monotonic() + REPORT_WAIT_S  # until then, nodes may have outdated endpoints
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as probes:
@@ -96,7 +98,7 @@ class DeployTracker:
 
     async def _take(self, deploy: StackDeploy, step: Step, probes: asyncio.TaskGroup) -> None:
         if isinstance(step, Probe):
-            if deploy.id not in self._probing:
+            if deploy.id not in self._probing and self._clock.monotonic() >= self._probes_from_s:
                 self._probing.add(deploy.id)
                 probes.create_task(self._probe(deploy, step))
             return

@@ -7,8 +7,8 @@ the stack's own proxy, which the deploy leaves alone, does not:
       0   the proxy responds to a request for its route with 200, which is recorded
       0   app is updated
      10   app is good; the services to be pruned are taken out of traffic
-     11   the proxy responds with 502
-     41   it still does, and no service is starting: the deploy is undone
+     10   the proxy responds with 502
+     40   it still does, and no service is starting: the deploy is undone
 
 Requests go straight to tasks, as those of a smoke test do, so they wake no idle service, and need neither a certificate
 nor a password. An entry point that did not respond before, or that the deploy removes or turns off, is not tested.
@@ -47,7 +47,7 @@ FAILING_S: Final = 30.0
 """How long an entry point must keep failing while no service is starting."""
 ALLOWED: Final = Baseline(allows_regressions=True)
 
-_RECORD_TIMEOUT_S: Final = 1.5
+_RECORD_TIMEOUT_S: Final = 2.0
 """The first change waits for the record, so an entry point that hangs may cost only this much. It is not tested."""
 _TEST_TIMEOUT_S: Final = 15.0
 _PROPAGATION_S: Final = 1.0
@@ -125,8 +125,14 @@ def next_step(state: DeployState) -> Step | None:
         return _passed(state)
     if run.regression_test is RegressionTest.RECORDED:
         return with_run(state.waiting(""), regression_test=RegressionTest.RUNNING, testing_since=state.now_s)
-    is_early = 0 <= state.now_s - run.testing_since < _PROPAGATION_S
+    is_early = 0 <= state.now_s - run.testing_since < _PROPAGATION_S and _is_leaving_traffic(state)
     return state.deploy if is_early else Probe(tested, _TEST_TIMEOUT_S, _with_responses)
+
+
+def _is_leaving_traffic(state: DeployState) -> bool:
+    """Return whether a task that the stack is to do without may still get connections."""
+    tasks = (task for event in state.latest.values() for task in state.view.find(TASKS, "service_id", event.service_id))
+    return bool(state.run.pruned) or any(task.occupies_node and not task.is_wanted for task in tasks)
 
 
 def out_of_traffic(deploy: StackDeploy) -> Collection[str]:

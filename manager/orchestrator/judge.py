@@ -359,7 +359,7 @@ RULES: Final[Sequence[Rule]] = (
     _stays_up,
     _is_not_ready,
 )
-"""The rules for a slot, in the order of the table in docs/reference/verdicts.md."""
+"""The rules for a slot, in the order of the table in docs/reference/tasks.md."""
 
 
 def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:

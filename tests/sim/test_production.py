@@ -13,7 +13,13 @@ import pytest
 
 from tests.sim.production.bugs import BUGS
 from tests.sim.production.exemptions import EXEMPT_METHODS, writing_methods
-from tests.sim.production.simulation import FIRST_CUT_SEED, FIRST_OUTAGE_SEED, FIRST_PROGRAM_SEED, run_seed
+from tests.sim.production.simulation import (
+    FIRST_CUT_SEED,
+    FIRST_OUTAGE_SEED,
+    FIRST_PROGRAM_SEED,
+    FIRST_STACK_SEED,
+    run_seed,
+)
 from tests.sim.raft.planted import patched
 
 REGRESSION_SEEDS = (60, 66, 67, 106, 248, 278, 588, 653, 732, 766, 1149, 1451)
@@ -22,9 +28,14 @@ FIXED_SEEDS = (
     *range(FIRST_PROGRAM_SEED, FIRST_PROGRAM_SEED + 5),
     *range(FIRST_CUT_SEED, FIRST_CUT_SEED + 2),
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 15),
+    *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 8),
     *REGRESSION_SEEDS,
 )
-SOAK_SEEDS = (*range(FIRST_CUT_SEED + 100), *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400))
+SOAK_SEEDS = (
+    *range(FIRST_CUT_SEED + 100),
+    *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400),
+    *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 200),
+)
 if "SWARMPY_SEED" in os.environ:
     SEEDS = [int(os.environ["SWARMPY_SEED"])]
 else:

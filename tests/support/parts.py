@@ -62,6 +62,7 @@ TIMED: Final = frozenset(
         "test_autoscaling.py",
         "test_bad_updates.py",
         "test_certificates_expired.py",
+        "test_regressions.py",
         "test_restart_grace.py",
         "test_worker_lifecycle.py",
     }

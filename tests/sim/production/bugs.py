@@ -12,10 +12,11 @@ from msgspec.structs import replace
 
 from swarmpy.manager.api import rollbacks
 from swarmpy.manager.backups import plan as backup_plan
-from swarmpy.manager.deploys import applying
+from swarmpy.manager.deploys import applying, undoing
+from swarmpy.manager.deploys import loop as deploy_loop
 from swarmpy.manager.dispatcher import assignments, dispatcher
 from swarmpy.manager.operations import arbiter, holds
-from swarmpy.manager.orchestrator import slot
+from swarmpy.manager.orchestrator import judge, slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots.plan import Turn
@@ -25,10 +26,12 @@ from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.manager.volumes import recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
-from swarmpy.model import absence
+from swarmpy.model import absence, run_once
 from swarmpy.model.operation import OperationKind
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState
+from swarmpy.reasons import Reason
 from tests.sim.production.worker import Worker
 from tests.sim.raft.planted import Patch, always
 
@@ -130,6 +133,15 @@ def _storing_nothing(original):
         """The next leader learns nothing."""
 
     return store_silences
+
+
+def _judging_any_listener(original):
+    def judge_symptom(context, task):
+        if problem := context.proof.loopback_problem(task):
+            return judge.Finding(VerdictState.BAD, Reason.LISTENS_ELSEWHERE, problem, task)
+        return original(context, task)
+
+    return judge_symptom
 
 
 BUGS = {
@@ -264,5 +276,29 @@ BUGS = {
         needed={"cut_scheduler"},
         symptom="rule 25: .* started while",
         seed=10_000,
+    ),
+    "an exit with 0 is always taken for the end of a one-off": Bug(
+        (Patch(run_once, "must_keep_running", always(False)),),
+        needed=set(),
+        symptom="rule 27: a worker that exits with 0 succeeded",
+        seed=20_000,
+    ),
+    "the judge gives a program on another port no time to start": Bug(
+        (Patch(judge, "judge_symptom", _judging_any_listener),),
+        needed=set(),
+        symptom="rule 26: a long migration did not succeed",
+        seed=20_000,
+    ),
+    "a stack is tested with the services that it prunes": Bug(
+        (Patch(deploy_loop, "out_of_traffic", always(())),),
+        needed=set(),
+        symptom="rule 27: a rename that the proxy does not follow succeeded",
+        seed=20_000,
+    ),
+    "an undo leaves a renamed service removed": Bug(
+        (Patch(undoing, "_is_one_off", always(True)),),
+        needed=set(),
+        symptom="rule 28: the stack has",
+        seed=20_000,
     ),
 }

@@ -228,11 +228,8 @@ class SimulatedCluster:
         name, _, port = process.setting("UPSTREAM").partition(":")
         if not name:
             return 200
-        backends = {
-            backend.task_id
-            for row in self.store.view().find(SERVICES, "name", name)
-            for backend in self.backends(row.id)
-        }
+        table, services = self.workers[process.node].endpoints, self.store.view().find(SERVICES, "name", name)
+        backends = {backend.task_id for service in services for backend in table.backends(service.id)}
         upstreams = (other for other in self.serving(name) if other.id in backends)
         return 200 if any(other.is_listening and other.port == int(port) for other in upstreams) else 502
 

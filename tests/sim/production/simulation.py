@@ -26,9 +26,10 @@ from tests.sim.production.outage_rules import OutageObserver
 from tests.sim.production.outages import Outages
 from tests.sim.production.programs import Programs
 from tests.sim.production.project_files import check_files
-from tests.sim.production.rules import check_firewalls, check_rules
+from tests.sim.production.rules import TaskObserver, check_firewalls, check_rules
 from tests.sim.production.secret_variables import check_variables
 from tests.sim.production.sharing import SharingOperations
+from tests.sim.production.stacks import Stacks
 from tests.sim.production.virtual_time import VirtualTimeLoop
 
 STEPS = 36
@@ -41,6 +42,9 @@ FIRST_CUT_SEED = 2000
 FIRST_OUTAGE_SEED = 10_000
 """The seeds from this one on have the services, operations and rules of `outages.py` instead."""
 OUTAGES = 4
+FIRST_STACK_SEED = 20_000
+"""The seeds from this one on deploy the whole stack of `stacks.py` instead."""
+STACK_DEPLOYS = 5
 FILES = BackupPolicy(schedule="@hourly")
 DUMP = replace(FILES, mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
 
@@ -62,7 +66,23 @@ class Outcome:
 def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
     """Run a seed, unless it lacks one of the operations with the `needed` names."""
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        if seed >= FIRST_STACK_SEED:
+            return runner.run(_simulate_stacks(seed))
         return runner.run((_simulate_outages if seed >= FIRST_OUTAGE_SEED else _simulate)(seed, needed))
+
+
+async def _simulate_stacks(seed: int) -> Outcome:
+    model, failure = Model(), ""
+    async with simulated_cluster(TaskObserver(model), random.Random(-seed - 1).randbytes) as cluster:
+        stacks = Stacks(cluster, model, random.Random(seed))
+        try:
+            await stacks.start()
+            for _ in range(STACK_DEPLOYS):
+                await stacks.deploy()
+                assert not model.violations, model.violations[0]
+        except AssertionError as error:
+            failure = "\n".join((str(error), *model.log))
+    return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
 
 
 async def _simulate_outages(seed: int, needed: Set[str]) -> Outcome:

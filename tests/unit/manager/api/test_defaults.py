@@ -11,7 +11,7 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.endpoints import HostPort, PortHistory, SmokeTest
+from swarmpy.model.endpoints import HostPort, PortHistory, SmokeTest, TargetPort
 from swarmpy.model.node import Node
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec, TlsMode
@@ -19,7 +19,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, PortSpec
 from swarmpy.model.states import Defaults, MountType, Runtime, TaskState, UpdateOrder
 from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState, VersionVerdict
+from swarmpy.model.verdict import Baseline, VerdictState, VersionVerdict
 from swarmpy.rpc.convert import to_proto
 from tests.support.api import api, expect_error, set_feature_level, web_spec
 from tests.support.store import put
@@ -115,6 +115,26 @@ async def test_only_the_first_new_task_has_a_probation(changes, expected):
         assert history() == PortHistory(probation_s=MAX_PROBATION_S, smoke_test=expected)
         await put(harness.store, TASKS, replace(old, id="proven", spec_version=2, slot=2))
         assert history() == PortHistory()
+
+
+async def test_a_task_waits_only_for_the_served_ports_that_it_must_keep():
+    served = PortHistory(served=(TargetPort(80), TargetPort(9100)))
+    async with api() as harness:
+        service, task = Service(id="s", spec=WEB, has_safe_defaults=True), Task("new", "s", spec_version=1, slot=1)
+        cases = (
+            service,
+            replace(service, has_safe_defaults=False),
+            replace(service, baseline=Baseline(allows_regressions=True)),
+        )
+        found = [with_probation(harness.store.view(), case, task, served).served for case in cases]
+        assert found == [(TargetPort(80),), served.served, ()]
+
+
+async def test_a_new_service_has_the_smoke_test_of_an_update_if_it_has_a_predecessor():
+    async with api() as harness:
+        service = Service(id="s", spec=WEB, has_safe_defaults=True, baseline=Baseline(http_status=302))
+        history = with_probation(harness.store.view(), service, Task("new", "s", spec_version=1, slot=1), PortHistory())
+        assert history.smoke_test.previous_status == 302
 
 
 def with_data(spec):

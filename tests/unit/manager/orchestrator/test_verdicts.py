@@ -72,7 +72,8 @@ class World:
         now = self.clock.now()
         for task in [task for task in tx.all(TASKS) if task.is_wanted and task.state is TaskState.RUNNING]:
             image = tx.get(SERVICE_VERSIONS, task.service_version_id).task.container.image
-            ports = (HostPort(80, 20000),) if tx.get(SERVICES, task.service_id).spec.endpoint.ports else ()
+            declared = tx.get(SERVICES, task.service_id).spec.endpoint.ports
+            ports = tuple(HostPort(port.target, 20000 + port.target) for port in declared)
             after = replace(task, host_ports=ports, **self.programs[image](task, now - task.status_at))
             after = replace(after, ready_since=task.ready_since or now * after.ready)
             if after != task:
@@ -303,3 +304,26 @@ async def test_a_change_of_settings_excuses_only_a_port_that_was_never_served(ha
         await world.cluster.update_service("web", replace(deaf, labels={**deaf.labels, "team": "a"}))
         await world.run(20)
         assert world.verdict().state is (PENDING if has_listened else GOOD)
+
+
+@pytest.mark.parametrize(("is_published", "state"), [(False, GOOD), (True, PENDING)])
+async def test_an_update_may_drop_a_port_unless_it_is_published(is_published, state):
+    endpoint = EndpointSpec(ports=(*PORT.ports, PortSpec(9100, 9100 * is_published, publish=is_published)))
+    async with serving_world(endpoint=endpoint) as world:
+        await world.deploy(
+            lambda task, uptime_s: {"ready": True, "closed_ports": (TargetPort(9100),)}, endpoint=endpoint
+        )
+        assert (await world.decided(2, within_s=20))[0].state is state
+
+
+async def test_a_pending_verdict_has_the_start_of_its_symptom_and_is_written_once():
+    async with new_world() as world:
+        await world.deploy(stalls(Reason.SMOKE_TEST_FAILED.value, until_s=25), replicas=3)
+        await world.run(5)
+        service = world.cluster.service("web")
+        (symptom,) = service.verdict.symptoms
+        assert (symptom.reason, symptom.since - service.created_at <= 1) == (Reason.SMOKE_TEST_FAILED, True)
+        await world.run(15)
+        assert world.cluster.service("web") == service
+        verdict, _ = await world.decided()
+        assert (verdict.state, verdict.symptoms) == (GOOD, ())

@@ -1,0 +1,150 @@
+"""The seeds that deploy a whole stack again and again, with mistakes, awkward good changes and new leaders.
+
+26. A good deploy succeeds, however awkward it is.
+27. A deploy that stops a task, a listener or a response does not succeed, and ends in time.
+28. After either, one whole release runs: each service serves its image, and the stack's own proxy responds.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from swarmpy.manager.store.tables import SERVICES
+from swarmpy.model.deploy_run import DesiredService
+from swarmpy.model.deploys import DeployResult
+from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.states import RestartCondition
+from tests.sim.production.cluster import SimulatedCluster
+from tests.sim.production.model import Model, image
+from tests.sim.production.stack_releases import APP, Releases, service
+from tests.sim.production.worker import SLOW_START_S
+
+PROXY_PORT = 8081
+DEADLINE_S = 2 * SLOW_START_S + 120
+"""Enough for a slow start, and for another in the undo. It is far below the deadline of an update."""
+
+
+def without_check(desired: DesiredService, **container) -> DesiredService:
+    task = desired.spec.task
+    task = replace(task, container=replace(task.container, readiness=None, **container))
+    return replace(desired, spec=replace(desired.spec, task=task))
+
+
+def backend(name: str, number: int, port: int = 8000, fate: str = "-server", **fields) -> DesiredService:
+    """Return a server that declares no port."""
+    return without_check(service(name, number, **fields), image=image(number, port) + fate)
+
+
+def proxy(name: str, port: int = 8000, **fields) -> DesiredService:
+    """Return the stack's own proxy for a backend's port. It changes only with those."""
+    return without_check(service("proxy", 1, port=PROXY_PORT, **fields), env=(f"UPSTREAM={APP}_{name}:{port}",))
+
+
+def worker(number: int, fate: str = "") -> DesiredService:
+    """Return a service as a Compose file without `restart` declares it."""
+    desired = without_check(service("worker", number, fate=fate))
+    task = replace(desired.spec.task, restart=RestartPolicy(condition=RestartCondition.ON_FAILURE))
+    return replace(desired, spec=replace(desired.spec, task=task))
+
+
+def site_status(cluster: SimulatedCluster) -> int:
+    (task,) = cluster.serving(f"{APP}_proxy")
+    return cluster.status_of(task)
+
+
+class Release(NamedTuple):
+    """A version of the stack's files. The `fate` of a service is the end of its image's tag."""
+
+    number: int = 1
+    api: str = "api"
+    api_port: int = 8000
+    api_fate: str = "-server"
+    upstream: tuple[str, int] = ("api", 8000)
+    web: str = "web"
+    web_fate: str = ""
+    worker_fate: str = ""
+
+    @property
+    def services(self) -> list[DesiredService]:
+        return [
+            service("db", 1, volume="data", is_built=False),
+            backend(self.api, self.number, self.api_port, self.api_fate, after=["db"]),
+            proxy(*self.upstream),
+            service(self.web, self.number, fate=self.web_fate, host="app.example", volume="media"),
+            worker(self.number, self.worker_fate),
+        ]
+
+    def changes(self) -> tuple[dict[str, dict], dict[str, dict]]:
+        """Return the good changes and the mistakes that may follow this release, by their names."""
+        port, api, web = self.api_port + 1, f"api{self.number}", f"web{self.number}"
+        good = {
+            "new images": {},
+            "a port that changes on both sides": {"api_port": port, "upstream": (self.api, port)},
+            "a long migration": {"api_fate": "-slowserver"},
+            "a renamed backend": {"api": api, "upstream": (api, self.api_port)},
+            "a renamed backend with a long migration": {
+                "api": api,
+                "upstream": (api, self.api_port),
+                "api_fate": "-slowserver",
+            },
+            "a renamed site": {"web": web},
+        }
+        mistakes = {
+            "a backend on loopback": {"api_fate": "-loopback"},
+            "a port that the proxy does not follow": {"api_port": port},
+            "a rename that the proxy does not follow": {"api": api},
+            "a worker that exits with 0": {"worker_fate": "-quits"},
+            "a site that crashes": {"web_fate": "-latecrash"},
+            "a renamed site that crashes": {"web": web, "web_fate": "-crash"},
+        }
+        return good, mistakes
+
+
+class Stacks:
+    def __init__(self, cluster: SimulatedCluster, model: Model, rng: random.Random) -> None:
+        self._cluster, self._model, self._rng = cluster, model, rng
+        self._app, self._running = Releases(cluster), Release()
+
+    async def start(self) -> None:
+        await self._app.use_safe_defaults()
+        assert (await self._app.deploy(*self._running.services)).result is DeployResult.SUCCEEDED
+
+    async def deploy(self) -> None:
+        base = self._running._replace(number=self._model.next_number() + 1, api_fate="-server")
+        good, mistakes = base.changes()
+        name, changes = self._rng.choice([*good.items(), *mistakes.items()])
+        release = base._replace(**changes)
+        self._model.log.append(f"-- {self._cluster.clock.now():.1f} {name}")
+        await self._app.start(*self._rng.sample(release.services, len(release.services)), prune=True)
+        await self._follow()
+        deploy = await self._app.finish()
+        self._model.log.append(f"   {deploy.result.label}: {deploy.message}")
+        if name in good:
+            assert deploy.result is DeployResult.SUCCEEDED, f"rule 26: {name} did not succeed"
+            self._running = release
+        else:
+            assert deploy.result is not DeployResult.SUCCEEDED, f"rule 27: {name} succeeded"
+        await self._check_running()
+
+    async def _follow(self) -> None:
+        cluster, deadline = self._cluster, self._cluster.clock.now() + DEADLINE_S
+        while self._app.latest.is_active:
+            assert cluster.clock.now() < deadline, f"rule 27: the deploy still {self._app.latest.run.waits_for}"
+            await cluster.wait(self._rng.choice([0.5, 3, 12]))
+            if self._rng.random() < 0.15:
+                self._model.log.append(f"   {cluster.clock.now():.1f} a new leader")
+                await cluster.elect_leader()
+
+    async def _check_running(self) -> None:
+        cluster = self._cluster
+        expected = {desired.spec.name: desired.spec.task.container.image for desired in self._running.services}
+        assert self._app.images == expected, f"rule 28: the stack has {self._app.images} instead of {expected}"
+        # An undo does not wait for a restored server that has no check to open its port.
+        is_up = await cluster.wait_until(lambda: site_status(cluster) == 200, SLOW_START_S)
+        assert is_up, "rule 28: the proxy fails"
+        for row in cluster.store.view().find(SERVICES, "stack", APP):
+            images = [process.image for process in cluster.serving(row.name)]
+            assert images == [expected[row.name]] and not row.is_out_of_traffic, f"rule 28: {row.name} serves {images}"
