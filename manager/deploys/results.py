@@ -139,17 +139,22 @@ def judge_service(
     template = lasting_template(versions[0].spec)
     own = list(takewhile(lambda one: lasting_template(one.spec) == template, versions))
     if undone := next((one for one in own if one.outcome is VersionOutcome.ROLLED_BACK), None):
-        return ServiceResult(DeployResult.ROLLED_BACK, f"{service.name}: {undone.message}")
+        return ServiceResult(DeployResult.ROLLED_BACK, f"{service.name}: {_cause(undone)}")
     last = own[-1]
     if last is current:
         return _judge_current(view, deploy, service, current, now_s)
     if last.outcome in (VersionOutcome.FAILED, VersionOutcome.PAUSED):
-        return ServiceResult(DeployResult.FAILED, f"{service.name}: {last.message}")
+        return ServiceResult(DeployResult.FAILED, f"{service.name}: {_cause(last)}")
     is_first = service.created_at >= deploy.created_at and last.number == 1  # its outcome proves nothing
     is_good = not is_first if last.verdict is None else last.verdict.state is VerdictState.GOOD
     if last.outcome is VersionOutcome.COMPLETED and is_good:
         return _SUCCEEDED
     return _replaced(view, deploy, service, versions[len(own)])
+
+
+def _cause(entry: HistoryEntry) -> str:
+    """Return why a version has failed. The deploy's result says what has followed, and its client what to do next."""
+    return (entry.verdict.cause if entry.verdict else "") or entry.message
 
 
 def _replaced(view: StoreView, deploy: StackDeploy, service: Service, successor: HistoryEntry) -> ServiceResult:
@@ -168,7 +173,6 @@ def _judge_current(
         return _SUCCEEDED
     is_earlier = verdict.may_recover and verdict.decided_at < deploy.created_at
     has_failed = verdict.state is VerdictState.BAD and not (is_earlier and now_s < deploy.updated_at + RECOVERY_WAIT_S)
-    cause = current.message or verdict.message
-    return ServiceResult(
-        DeployResult.FAILED if has_failed else DeployResult.IN_PROGRESS, cause and f"{service.name}: {cause}"
-    )
+    cause = _cause(current) or verdict.message
+    result = DeployResult.FAILED if has_failed else DeployResult.IN_PROGRESS
+    return ServiceResult(result, cause and f"{service.name}: {cause}")

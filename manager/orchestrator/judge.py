@@ -73,7 +73,7 @@ _STOPPED_RUNNING: Final = "exited with code 0, but the previous version kept run
 
 
 class Finding(NamedTuple):
-    """The verdict on one slot.
+    """The verdict on one slot. A bad one has its cause as `text`, and the next command as `advice`.
 
     A pending one may change at the wall-clock time `due_at` without any event, if its `symptoms` last. With
     `is_excused`, the slot's problems are not the version's, and their time starts again.
@@ -86,6 +86,7 @@ class Finding(NamedTuple):
     due_at: float = math.inf
     symptoms: tuple[Symptom, ...] = ()
     is_excused: bool = False
+    advice: str = ""
 
 
 class JudgedSlot(NamedTuple):
@@ -164,21 +165,25 @@ def unstored_verdict(context: ServiceContext) -> VersionVerdict:
     return verdict
 
 
-def failed_update(service: Service, status: UpdateStatus, reason: Reason, now: float) -> VersionVerdict:
+def failed_update(
+    service: Service, status: UpdateStatus, reason: Reason, now: float, cause: str = ""
+) -> VersionVerdict:
     """Return the verdict on a version whose update gets this status, which pauses it or rolls it back."""
     advice = _advice(service)
     if status.state is UpdateState.PAUSED and service.previous_spec is not None:
         advice = f"{advice}, or run `swarmpy service rollback {shlex.quote(service.name)}`"
-    return _verdict(service, Finding(VerdictState.BAD, reason, f"{status.message}; {advice}"), now)
+    verdict = _verdict(service, Finding(VerdictState.BAD, reason, status.message, advice=advice), now)
+    return verdict if verdict is service.verdict else replace(verdict, cause=cause)
 
 
 def _verdict(service: Service, finding: Finding, now: float) -> VersionVerdict:
     """Return a finding as a verdict. That is the stored one if only its text differs, which keeps writes rare."""
-    verdict = VersionVerdict(service.spec_version, finding.state, finding.reason.value, finding.text, now)
+    message = "; ".join(filter(None, (finding.text, finding.advice)))
+    verdict = VersionVerdict(service.spec_version, finding.state, finding.reason.value, message, now)
     stored = service.current_verdict
     if stored is not None and (stored.state, stored.reason) == (verdict.state, verdict.reason):
         return stored
-    return replace(verdict, updated_at=service.updated_at)
+    return replace(verdict, updated_at=service.updated_at, cause=finding.text if finding.advice else "")
 
 
 def _is_updating(service: Service) -> bool:
@@ -206,7 +211,7 @@ def _judge_job(context: ServiceContext, findings: Sequence[Finding] | None) -> V
     if run is None or run.state is RunState.COMPLETE:
         finding = Finding(VerdictState.GOOD, Reason.NO_TASKS if run is None else Reason.NONE)
     elif not run.is_active:
-        finding = Finding(VerdictState.BAD, Reason.JOB_FAILED, f"{run.message}; {_advice(service)}")
+        finding = Finding(VerdictState.BAD, Reason.JOB_FAILED, run.message, advice=_advice(service))
     elif findings is None and stored is not None:
         return stored
     else:
@@ -220,10 +225,9 @@ def _job_keeps_failing(context: ServiceContext, tasks: Sequence[Task]) -> Findin
     if run is None or last is None or last.restarts < MIN_LOOP_RESTARTS or last.has_program_fault:
         return _PENDING
     if last.state in (TaskState.FAILED, TaskState.REJECTED):
-        text = f"task {last.place} keeps failing: {last.exit_reason}; {_advice(service)}"
-        return _once_steady(
-            context, Finding(VerdictState.BAD, Reason.KEEPS_FAILING, text), run.started_at, RECOVERY_WAIT_S
-        )
+        text = f"task {last.place} keeps failing: {last.exit_reason}"
+        bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, text, advice=_advice(service))
+        return _once_steady(context, bad, run.started_at, RECOVERY_WAIT_S)
     stored, recovers_at = service.current_verdict, _started_at(last) + DEFAULT_UPTIME_S
     if last.is_wanted and stored is not None and stored.state is VerdictState.BAD and context.now < recovers_at:
         return Finding(VerdictState.BAD, Reason.KEEPS_FAILING, stored.message, due_at=recovers_at)
@@ -245,8 +249,8 @@ def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     for finding in filter(None, (rule(context, slot) for rule in RULES)):
         due_at, symptoms = min(due_at, finding.due_at), (*symptoms, *finding.symptoms)
         if finding.state is VerdictState.BAD and (task := finding.task) is not None:
-            parts = (f"task {task.place}: {finding.text}", failure_hint(context, task, ()), _advice(context.service))
-            return finding._replace(text="; ".join(filter(None, parts)), symptoms=symptoms)
+            parts = (f"task {task.place}: {finding.text}", failure_hint(context, task, ()))
+            return finding._replace(text="; ".join(filter(None, parts)), advice=_advice(context.service))
         if finding.state is not VerdictState.PENDING or finding.is_excused:
             return finding._replace(symptoms=symptoms)
     return Finding(VerdictState.PENDING, due_at=due_at, symptoms=symptoms)
@@ -269,7 +273,7 @@ def _is_not_restarted(context: ServiceContext, slot: JudgedSlot) -> Finding | No
     if not has_given_up(head, service.spec.restart) or is_retried(head, service):
         return None
     text = describe_given_up(service, head.place, head.error or head.desired_reason or head.message)
-    return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, f"{text}; {_advice(service)}")
+    return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, text, advice=_advice(service))
 
 
 def _has_finished_a_batch(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
@@ -340,10 +344,9 @@ def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     symptom = context.symptoms.find(head, Reason.NONE if is_preparing else Reason.NOT_READY_IN_TIME, context.now)
     if context.now < symptom.since + limit_s:
         return Finding(VerdictState.PENDING, due_at=symptom.since + limit_s, symptoms=(symptom,))
-    cause = ": ".join(filter(None, (f"task {head.place} was not ready within {human_duration(limit_s)}", problem)))
-    return Finding(
-        VerdictState.BAD, Reason.NOT_READY_IN_TIME, f"{cause}; see `swarmpy service ps {shlex.quote(service.name)}`"
-    )
+    text = ": ".join(filter(None, (f"task {head.place} was not ready within {human_duration(limit_s)}", problem)))
+    advice = f"see `swarmpy service ps {shlex.quote(service.name)}`"
+    return Finding(VerdictState.BAD, Reason.NOT_READY_IN_TIME, text, advice=advice)
 
 
 RULES: Final[Sequence[Rule]] = (

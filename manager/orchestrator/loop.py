@@ -187,7 +187,7 @@ class Orchestrator:
             return None
         status, release = step.status or service.update_status, step.release or service.release
         if step.failure:
-            return failed_update(service, status, step.failure, now)
+            return _storable(failed_update(service, status, step.failure, now, step.cause), level)
         if status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):  # an abort changes no verdict
             return None
         runs = with_outcomes(service.runs, step.ended)
@@ -206,8 +206,9 @@ class Orchestrator:
         if findings is not None and verdict is not None and not verdict.is_proven:
             queue.judging.add(service.id)
         queue.timers.set((service.id, VERDICT), due_at)
-        if verdict is not None and verdict.state is VerdictState.PENDING and level >= features.ALL_VERDICTS:
+        if verdict is not None and verdict.state is VerdictState.PENDING:
             verdict = msgspec.structs.replace(verdict, symptoms=context.symptoms.oldest())
+        verdict = verdict and _storable(verdict, level)
         return None if verdict == service.verdict else verdict
 
     async def _judge_slots(self, context: ServiceContext) -> list[Finding]:
@@ -329,6 +330,10 @@ def _may_untie_task(change: RowChange[VolumeClaim]) -> bool:
     before, after = change.before, change.after
     is_untied = after is not None and (after.is_released or after.is_superseded)
     return is_untied or (before is not None and before.is_left_behind)
+
+
+def _storable(verdict: VersionVerdict, level: int) -> VersionVerdict:
+    return verdict if level >= features.ALL_VERDICTS else msgspec.structs.replace(verdict, symptoms=(), cause="")
 
 
 def _set_member_wait(service_id: str, wait: MemberWait | None, tx: Transaction) -> None:

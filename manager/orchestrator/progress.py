@@ -48,6 +48,7 @@ class ServiceReconcileStep:
     follows: bool = False
     release: ReleaseStatus | None = None
     failure: Reason = Reason.NONE
+    cause: str = ""
 
 
 NO_STEP: Final = ServiceReconcileStep()
@@ -118,6 +119,7 @@ class UpdateProgressTracker:
             follows=True,
             release=plan.release,
             failure=plan.failure,
+            cause=plan.cause,
         )
 
     def _plan_members(self, context: ServiceContext, members: MemberGuard) -> UpdatePlan:

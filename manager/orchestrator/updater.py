@@ -62,7 +62,8 @@ class UpdatePlan:
 
     It has the slots to update now, any new status, the wall-clock time of the next check, and whether the update is
     done. A release may also change its own status, and start or stop canaries in some slots. `failure` is set if the
-    status pauses the update or rolls it back because the version is bad.
+    status pauses the update or rolls it back because the version is bad, and `cause` is then its message without
+    Docker's preamble.
     """
 
     switch: tuple[SlotId, ...] = ()
@@ -73,6 +74,7 @@ class UpdatePlan:
     start_canaries: tuple[SlotId, ...] = ()
     stop_canaries: tuple[SlotId, ...] = ()
     failure: Reason = Reason.NONE
+    cause: str = ""
 
 
 def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> UpdatePlan:
@@ -98,14 +100,14 @@ def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> Up
     overdue = _overdue_slots(service, rollout, now)
     if is_current and stored.completed_at and not outdated:
         return _wait_for_nodes(service, rollout, overdue, now)
-    reason, pause = _reason_to_pause(service, rollout, overdue)
+    reason, pause, cause = _reason_to_pause(service, rollout, overdue)
     if reason:
         if active_policy(service).failure_action is FailureAction.ROLLBACK and not service.moves:
             state = UpdateState.ROLLBACK_STARTED
         else:
             state = UpdateState.ROLLBACK_PAUSED if is_rollback(service) else UpdateState.PAUSED
         paused = with_note(msgspec.structs.replace(status, state=state, message=pause), status.note)
-        return UpdatePlan(status=paused, is_over=True, failure=Reason.NONE if service.moves else reason)
+        return UpdatePlan(status=paused, is_over=True, failure=Reason.NONE if service.moves else reason, cause=cause)
     if outdated or rollout.slots(SlotUpdatePhase.SWITCHING) - overdue:
         switch, wake_at = _next_slots(service, rollout, overdue, now)
         return UpdatePlan(switch, None if status == stored else status, wake_at)
@@ -157,26 +159,24 @@ def _overdue_slots(service: Service, rollout: RollingUpdateSlots, now: float) ->
     return {slot for slot in rollout.slots(SlotUpdatePhase.SWITCHING) if rollout.since(slot) + deadline_s <= now}
 
 
-def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set[SlotId]) -> tuple[Reason, str]:
-    """Return why the update is to pause, or to be rolled back, and the message; NONE if it continues."""
+def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set[SlotId]) -> tuple[Reason, str, str]:
+    """Return why the update is to pause, or to be rolled back, the message and the cause; NONE if it continues."""
     config = active_policy(service)
     failed = rollout.slots(SlotUpdatePhase.FAILED)
     failures = len(failed) + len(overdue)
     if not failures or config.failure_action is FailureAction.CONTINUE:
-        return Reason.NONE, ""
+        return Reason.NONE, "", ""
     if failures / rollout.total <= config.max_failure_ratio:
-        return Reason.NONE, ""
+        return Reason.NONE, "", ""
     # A rebalance has no spec to roll back to; tasks that have not moved yet stay where they are.
     rolls_back = config.failure_action is FailureAction.ROLLBACK and not service.moves
     summary = f"{_operation_name(service)} {'rolled back' if rolls_back else 'paused'}"
-    if failed:
-        first = rollout.status(min(failed, key=lambda slot: (rollout.settled_at[slot], slot)))
-        text = f"{summary} due to failure or early termination of task {first.task_id}"
-    else:
-        first = rollout.status(min(overdue))
-        text = f"{summary}: task {first.task_id} was not ready within {format_deadline(service)}"
-    text = f"{text}: {first.note}" if first.note else text
-    return first.reason or Reason.NOT_READY_IN_TIME, f"{text}; {first.hint}" if first.hint else text
+    slot = min(failed, key=lambda slot: (rollout.settled_at[slot], slot)) if failed else min(overdue)
+    first, lateness = rollout.status(slot), "" if failed else f" was not ready within {format_deadline(service)}"
+    details = "".join((lateness, first.note and f": {first.note}", first.hint and f"; {first.hint}"))
+    preamble = f"{summary} due to failure or early termination of" if failed else f"{summary}:"
+    message, cause = f"{preamble} task {first.task_id}{details}", f"task {slot}{details or ' has failed'}"
+    return first.reason or Reason.NOT_READY_IN_TIME, message, cause
 
 
 def _next_slots(

@@ -70,6 +70,7 @@ class VersionVerdict(Model, frozen=True):
         decided_at: the Unix time since which it has had this state.
         updated_at: that of the service. Any later change, such as more replicas or a resumed update, is judged again.
         symptoms: for each reason, the oldest symptom that the leader is timing (feature level 11).
+        cause: that of a bad verdict alone, for a deploy's result; empty if `message` has no shorter form (the same).
     """
 
     spec_version: int
@@ -79,6 +80,7 @@ class VersionVerdict(Model, frozen=True):
     decided_at: float = 0.0
     updated_at: float = 0.0
     symptoms: tuple[Symptom, ...] = ()
+    cause: str = ""
 
     @property
     def is_proven(self) -> bool:

@@ -2642,6 +2642,7 @@ class VersionVerdict(_message.Message):
     DECIDED_AT_FIELD_NUMBER: _builtins.int
     UPDATED_AT_FIELD_NUMBER: _builtins.int
     SYMPTOMS_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
     spec_version: _builtins.int
     state: Global___VerdictState.ValueType
     reason: _builtins.str
@@ -2649,6 +2650,7 @@ class VersionVerdict(_message.Message):
     decided_at: _builtins.float
     updated_at: _builtins.float
     """that of the service when it was judged"""
+    cause: _builtins.str
     @_builtins.property
     def symptoms(self) -> _containers.RepeatedCompositeFieldContainer[Global___Symptom]: ...
     def __init__(
@@ -2661,10 +2663,11 @@ class VersionVerdict(_message.Message):
         decided_at: _builtins.float = ...,
         updated_at: _builtins.float = ...,
         symptoms: _abc.Iterable[Global___Symptom] | None = ...,
+        cause: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["decided_at", b"decided_at", "message", b"message", "reason", b"reason", "spec_version", b"spec_version", "state", b"state", "symptoms", b"symptoms", "updated_at", b"updated_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "decided_at", b"decided_at", "message", b"message", "reason", b"reason", "spec_version", b"spec_version", "state", b"state", "symptoms", b"symptoms", "updated_at", b"updated_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

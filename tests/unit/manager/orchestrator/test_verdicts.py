@@ -244,6 +244,7 @@ async def test_the_failure_action_follows_the_same_verdict(program, reason, with
         await world.deploy(program, **policy)
         verdict, seconds = await world.decided(2)
         assert (verdict.state, verdict.reason, seconds <= within_s) == (BAD, reason, True)
+        assert verdict.cause.startswith("task 1: ") and "service logs" not in verdict.cause
         assert ("stop-first" in verdict.message) == (reason is Reason.EXITED_EARLY)
         await world.run(15)
         expected = (
