@@ -83,7 +83,7 @@ def loopback_problem(service: Service, task: Task) -> str:
     if task.has_listened or not task.listening_ports or served_by_task(task, {}):
         return ""
     port = min(task.listening_ports, key=lambda port: port not in baseline.ports)
-    return f"the program listens on port {port} of loopback only: make it listen on 0.0.0.0"
+    return f"port {port} is open on loopback only: listen on 0.0.0.0, or add --allow-regressions"
 
 
 def has_moved_to_loopback(service: Service, task: Task) -> bool:
