@@ -43,7 +43,7 @@ def warnings(deploy):
 
 @pytest.mark.parametrize(
     ("changes", "cause"),
-    [({"fate": "-loopback"}, "listens on port 8000 of loopback only"), ({"port": 8001}, MOVED)],
+    [({"fate": "-loopback"}, "port 8000 is open on loopback only"), ({"port": 8001}, MOVED)],
     ids=["loopback", "another port"],
 )
 @pytest.mark.parametrize("has_elections", [False, True])
