@@ -42,7 +42,7 @@ class Bug(NamedTuple):
     """Attributes:
     needed: the operations without which a seed is not worth trying.
     symptom: a regular expression for the violation that it causes.
-    seed: the first that finds it. A change of the model or the product may move that to a later one.
+    seed: an early one that finds it. A change of the model or the product may move that to a later one.
     """
 
     patches: tuple[Patch, ...]
@@ -281,24 +281,24 @@ BUGS = {
         (Patch(run_once, "must_keep_running", always(False)),),
         needed=set(),
         symptom="rule 27: a worker that exits with 0 succeeded",
-        seed=20_000,
+        seed=20_010,
     ),
     "the judge gives a program on another port no time to start": Bug(
         (Patch(judge, "judge_symptom", _judging_any_listener),),
         needed=set(),
         symptom="rule 26: a long migration did not succeed",
-        seed=20_000,
+        seed=20_007,
     ),
     "a stack is tested with the services that it prunes": Bug(
         (Patch(deploy_loop, "out_of_traffic", always(())),),
         needed=set(),
-        symptom="rule 27: a rename that the proxy does not follow succeeded",
-        seed=20_000,
+        symptom="rule 27: a pruned backend that the proxy needs succeeded",
+        seed=20_016,
     ),
     "an undo leaves a renamed service removed": Bug(
         (Patch(undoing, "_is_one_off", always(True)),),
         needed=set(),
         symptom="rule 28: the stack has",
-        seed=20_000,
+        seed=20_003,
     ),
 }

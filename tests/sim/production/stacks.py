@@ -71,7 +71,7 @@ class Release(NamedTuple):
     def services(self) -> list[DesiredService]:
         return [
             service("db", 1, volume="data", is_built=False),
-            backend(self.api, self.number, self.api_port, self.api_fate, after=["db"]),
+            *([backend(self.api, self.number, self.api_port, self.api_fate, after=["db"])] if self.api else []),
             proxy(*self.upstream),
             service(self.web, self.number, fate=self.web_fate, host="app.example", volume="media"),
             worker(self.number, self.worker_fate),
@@ -96,6 +96,7 @@ class Release(NamedTuple):
             "a backend on loopback": {"api_fate": "-loopback"},
             "a port that the proxy does not follow": {"api_port": port},
             "a rename that the proxy does not follow": {"api": api},
+            "a pruned backend that the proxy needs": {"api": ""},
             "a worker that exits with 0": {"worker_fate": "-quits"},
             "a site that crashes": {"web_fate": "-latecrash"},
             "a renamed site that crashes": {"web": web, "web_fate": "-crash"},
