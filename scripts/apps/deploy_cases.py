@@ -11,6 +11,8 @@ from typing import Final
 from scripts.apps.projects import DEPLOY_PROJECTS
 
 _COMPOSE_FILE: Final = "compose.yaml"
+START_MARKER: Final = "/started"
+"""The file that a slow listener creates first. `StartedAt` is no use, since it is when the health check passed."""
 
 
 class Kind(enum.Enum):
@@ -35,7 +37,7 @@ class Kind(enum.Enum):
     SLOW_LISTENER = "good, slow listener"
     """A good deploy of a program that listens after 32 s, and must be served within 35 s of its start."""
     FIRST_DEPLOY = "first deploy"
-    """The project's first deploy, which prints no needless warning and no long message."""
+    """The project's first deploy, which needs no action, and so prints no warning. Nor does it print a long message."""
 
     @property
     def is_good(self) -> bool:
@@ -63,7 +65,6 @@ class Case:
         before: edits with which a new stack is deployed first. They are taken back with the case.
         prune: whether to deploy with `--prune`.
         compared_with: an earlier change of the project. The route must be down no longer than it was then.
-        needed_warnings: for a first deploy, a phrase from each warning on which the user should act.
     """
 
     project: str
@@ -74,7 +75,6 @@ class Case:
     before: Sequence[Edit] = ()
     prune: bool = False
     compared_with: str = ""
-    needed_warnings: Sequence[str] = ()
 
     @property
     def name(self) -> str:
@@ -145,7 +145,6 @@ _BROKEN_BACKEND: Final = (
     Edit('- "8008:80"', '- "8008:80"\n      - "8009:81"'),
     Edit("server {", "server { listen 81; location / { proxy_pass http://reports:5000; } }\nserver {", "nginx.conf"),
 )
-_NEEDED_WARNINGS: Final[Mapping[str, Sequence[str]]] = {}
 
 WEBSITES: Final[Mapping[str, Website]] = {
     "django": Website(
@@ -176,12 +175,7 @@ WEBSITES: Final[Mapping[str, Website]] = {
 
 CASES: Final = (
     Case("guestbook", "first-crash", Kind.FIRST_VERSION, [_CRASH]),
-    *(
-        Case(
-            project.name, "first-deploy", Kind.FIRST_DEPLOY, (), needed_warnings=_NEEDED_WARNINGS.get(project.name, ())
-        )
-        for project in DEPLOY_PROJECTS
-    ),
+    *(Case(project.name, "first-deploy", Kind.FIRST_DEPLOY, ()) for project in DEPLOY_PROJECTS),
     Case("flask", "steady-500", Kind.CERTAIN, [Edit("FROM notes", "FROM note", "app.py")]),
     Case("wiki", "wrong-port", Kind.CERTAIN, [Edit(":8000,tls", ":8080,tls")]),
     Case("django", "view", Kind.MISTAKE, [Edit("objects.all()", "object.all()", _URLS)]),
@@ -271,7 +265,10 @@ CASES: Final = (
         "default-health-check",
         Kind.SLOW_LISTENER,
         # Gunicorn takes the rest of the 32 s.
-        [_before_start("sleep 31.5"), _add("app", "healthcheck: {test: curl -f localhost:8000/notes}")],
+        [
+            _before_start(f"touch {START_MARKER}; sleep 31.5"),
+            _add("app", "healthcheck: {test: curl -f localhost:8000/notes}"),
+        ],
     ),
     Case(
         "flask",

@@ -42,7 +42,7 @@ class Outcome:
         serves_after_s: the time from the command's end until the application passed its probes; None if it never did.
         problems: what is wrong with the application afterwards.
         stopped: the tasks, listeners and responses that are missing after a mistake that exited with 0.
-        task_started_at: when the newest container started, after a good deploy.
+        task_started_at: when a slow listener's command started.
         output: what a first deploy printed.
     """
 
@@ -67,7 +67,7 @@ class Outcome:
 
     @property
     def first_response_s(self) -> float | None:
-        """The time from the newest container's start to the next successful response on the route."""
+        """The time from `task_started_at` to the next successful response on the route."""
         delays_s = (request.ended_at - self.task_started_at for request in self.requests if not request.error)
         return min((delay_s for delay_s in delays_s if delay_s > 0), default=None)
 
@@ -98,13 +98,13 @@ def find_problems(case: Case, outcomes: Mapping[str, Outcome]) -> list[str]:
         reference_s = outcomes.get(f"{case.project}/{case.compared_with}", Outcome()).down_s
         if outcome.down_s > reference_s + DOWNTIME_TOLERANCE_S:
             problems.append(f"down for {outcome.down_s:.0f} s, against {reference_s:.0f} s in {case.compared_with}")
-    return problems + _output_problems(case, outcome.output) + outcome.problems
+    return problems + _output_problems(outcome.output) + outcome.problems
 
 
-def _output_problems(case: Case, output: str) -> list[str]:
+def _output_problems(output: str) -> list[str]:
     problems = []
     for line in map(str.strip, output.splitlines()):
-        if _WARNING.search(line) and not any(phrase in line for phrase in case.needed_warnings):
+        if _WARNING.search(line):
             problems.append(f"a needless warning: {line}")
         if len(line) > MAX_MESSAGE_CHARS and not _TABLE_OR_LOG.search(line):
             problems.append(f"a message of {len(line)} characters: {line[:60]}...")

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from scripts.apps.deploy_cases import CASES, WEBSITES, Case, Kind, apply_edits
+from scripts.apps.deploy_cases import CASES, START_MARKER, WEBSITES, Case, Kind, apply_edits
 from scripts.apps.deploy_verdict import WAIT_LIMIT_S, Outcome, Request, describe_success, find_problems, judge_deploys
 from scripts.apps.deployment import Deployment
 from scripts.apps.engines import Container, running_swarmpy
@@ -188,7 +188,9 @@ class _Stack:
             await self._deploy(case, outcome)
             await self._observe(outcome)
         after = await self._app.containers()
-        outcome.task_started_at = max((container.started_at for container in after), default=0.0)
+        if case.kind is Kind.SLOW_LISTENER:
+            markers = (Path(f"/proc/{container.pid}/root{START_MARKER}") for container in after)
+            outcome.task_started_at = max((path.stat().st_mtime for path in markers if path.exists()), default=0.0)
         if {container.id for container in after} <= {container.id for container in before}:
             outcome.problems.append("no container was replaced")
         outcome.problems += (f"{name} was rolled back" for name, _ in await self._rollbacks() - rollbacks)

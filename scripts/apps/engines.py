@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime
 from pathlib import Path
 from typing import Protocol
 
@@ -20,14 +19,13 @@ from swarmpy.model.spec import STACK_LABEL
 
 @dataclass(frozen=True)
 class Container:
-    """A running container. `service` is its name in the Compose file, and `started_at` a Unix time."""
+    """A running container. `service` is its name in the Compose file."""
 
     id: str
     service: str
     pid: int
     image_id: str
     environment: tuple[str, ...]
-    started_at: float
 
 
 class Engine(Protocol):
@@ -175,7 +173,5 @@ async def _list_containers(socket: Path, project: str, project_label: str, servi
                 details = await api.call("GET", f"/containers/{row['Id']}/json")
                 service = row["Labels"][service_label].removeprefix(f"{project}_")
                 if pid := details["State"]["Pid"]:
-                    environment = tuple(details["Config"]["Env"])
-                    started_at = datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
-                    found.append(Container(row["Id"], service, pid, details["Image"], environment, started_at))
+                    found.append(Container(row["Id"], service, pid, details["Image"], tuple(details["Config"]["Env"])))
     return found
