@@ -134,6 +134,11 @@ _CHECK_HOSTS: Final = Edit(
 )
 """Django applies ALLOWED_HOSTS only if something asks for the host, as this middleware of a new project does."""
 _PROMETHEUS: Final = "prometheus/prometheus.yml"
+_GUNICORN_AFTER_32_S: Final = (
+    "import time; end = time.time() + 32; import app, gunicorn.app.wsgiapp as server; "
+    "time.sleep(end - time.time()); server.run()"
+)
+"""The imports count towards the 32 s, so that a busy machine does not add to them."""
 _CRASH: Final = Edit("exec gunicorn", "exec gunicron")
 _RENAME: Final = Edit("\n  app:\n", "\n  web:\n")
 _NEW_BACKEND_PORT: Final = Edit("--bind=:5000", "--bind=:5001")
@@ -264,9 +269,8 @@ CASES: Final = (
         "guestbook",
         "default-health-check",
         Kind.SLOW_LISTENER,
-        # Gunicorn takes the rest of the 32 s.
         [
-            _before_start(f"touch {START_MARKER}; sleep 31.5"),
+            Edit("exec gunicorn", f"touch {START_MARKER}; exec python -c '{_GUNICORN_AFTER_32_S}'"),
             _add("app", "healthcheck: {test: curl -f localhost:8000/notes}"),
         ],
     ),

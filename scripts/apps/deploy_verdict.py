@@ -66,10 +66,10 @@ class Outcome:
         return max(later - earlier for earlier, later in itertools.pairwise(times))
 
     @property
-    def first_response_s(self) -> float | None:
+    def first_response_s(self) -> float:
         """The time from `task_started_at` to the next successful response on the route."""
         delays_s = (request.ended_at - self.task_started_at for request in self.requests if not request.error)
-        return min((delay_s for delay_s in delays_s if delay_s > 0), default=None)
+        return min((delay_s for delay_s in delays_s if delay_s > 0), default=math.inf)
 
 
 def is_only_listed(case: Case, outcome: Outcome) -> bool:
@@ -92,8 +92,8 @@ def find_problems(case: Case, outcomes: Mapping[str, Outcome]) -> list[str]:
     early = [request for request in outcome.requests if request.error and request.duration_s < WAIT_LIMIT_S]
     if case.kind is Kind.GOOD and early:
         problems.append(f"{len(early)} requests failed, the first with: {early[0].error}")
-    if case.kind is Kind.SLOW_LISTENER and (outcome.first_response_s or math.inf) > SLOW_LISTENER_LIMIT_S:
-        problems.append(f"it was not served within {SLOW_LISTENER_LIMIT_S} s of its start")
+    if case.kind is Kind.SLOW_LISTENER and outcome.first_response_s > SLOW_LISTENER_LIMIT_S:
+        problems.append(f"served after {outcome.first_response_s:.1f} s, not within {SLOW_LISTENER_LIMIT_S} s")
     if case.compared_with:
         reference_s = outcomes.get(f"{case.project}/{case.compared_with}", Outcome()).down_s
         if outcome.down_s > reference_s + DOWNTIME_TOLERANCE_S:

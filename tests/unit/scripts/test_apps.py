@@ -111,7 +111,7 @@ def test_the_edits_of_a_case_apply_alone_and_after_the_earlier_good_ones(name: s
         (
             Kind.SLOW_LISTENER,
             Outcome(0, requests=[Request(0, "", 99), Request(0, "503", 110), Request(9, "", 136)], task_started_at=100),
-            "it was not served within 35 s of its start",
+            "served after 36.0 s, not within 35 s",
         ),
         (Kind.FIRST_DEPLOY, Outcome(0, output=f"{'a' * 160}\ndb   {'b' * 200}\ndb.1 | {'c' * 200}"), ""),
         (Kind.FIRST_DEPLOY, Outcome(0, output="a" * 161), f"a message of 161 characters: {'a' * 60}..."),
