@@ -26,6 +26,7 @@ CONTROL_PLANE: Final = ("api", "allocator", "scheduler", "dispatcher", "hooks")
 # The packages in each top-level directory, from the top down. A package imports only those on lower lines.
 LAYERS: Final = {
     "swarmpy": (
+        ("legacy",),  # but see LEGACY_ENTRANCES
         ("dashboard", "gateway"),  # the CLI loads the dashboard's command by name
         ("cli", "engine_api"),
         ("shipping",),
@@ -65,6 +66,14 @@ LAYERS: Final = {
     ),
 }
 
+# The only modules that import the frozen package: two choose it for older managers, and two have released names.
+LEGACY_ENTRANCES: Final = (
+    "swarmpy/cli/stack/deploy_choice.py",
+    "swarmpy/client/waiting.py",
+    "swarmpy/client/convergence.py",
+    "swarmpy/client/early_exits.py",
+)
+
 # Modules without side effects: no event loop, clock, randomness, files or network.
 PURE: Final = (
     "swarmpy/model",
@@ -74,7 +83,10 @@ PURE: Final = (
     "swarmpy/cli/stack/adoption/plan.py",
     "swarmpy/cli/stack/adoption/served.py",
     "swarmpy/cli/stack/adoption/start.py",
-    "swarmpy/client/early_exits.py",
+    "swarmpy/client/exits.py",
+    "swarmpy/client/tracker.py",
+    "swarmpy/legacy/convergence.py",
+    "swarmpy/legacy/failure_report.py",
     "swarmpy/dashboard/ansi.py",
     "swarmpy/dashboard/charts.py",
     "swarmpy/dashboard/mirror.py",
@@ -409,9 +421,17 @@ def test_packages_import_only_lower_layers(top: str) -> None:
         if first == top and rest:
             assert package in depth, f"add {top}/{package} to LAYERS"
             imported = roots(name.removeprefix(prefix) for name in imports(path) if name.startswith(prefix))
-            others = (imported - {package}) & depth.keys()
+            others = (imported - {package, "legacy" if relative(path) in LEGACY_ENTRANCES else ""}) & depth.keys()
             upward |= {f"{relative(path)} imports {other}" for other in others if depth[other] <= depth[package]}
     assert sorted(upward) == []
+
+
+def test_nothing_loads_the_frozen_package_before_it_is_chosen() -> None:
+    released = ("swarmpy.client.convergence", "swarmpy.client.early_exits")
+    for path in LIBRARY:
+        assert not imports(path).intersection(released), relative(path)
+        if not module_name(path).startswith(("swarmpy.legacy.", *released)):
+            assert not [name for name in parsed(path).loads if name.startswith("swarmpy.legacy.")], relative(path)
 
 
 def test_only_the_volumes_package_reads_and_writes_volume_claims() -> None:

@@ -10,15 +10,16 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.unsaved_files import UnsavedFiles
+from swarmpy.model.unsaved_files import UnsavedDatabase, UnsavedFiles
 
 _MAX_PATHS_SHOWN: Final = 8
 _MAX_TASKS_SHOWN: Final = 6
+_MAX_DATABASES: Final = 1000
 
 
 class ReportedFiles(NamedTuple):
@@ -40,6 +41,19 @@ def unacknowledged_paths(service: Service, reported: Sequence[ReportedFiles]) ->
     return list(
         dict.fromkeys(path for one in reported for path in one.files.unacknowledged(service.acknowledged_files))
     )
+
+
+def unsaved_databases(view: StoreView, reports: Mapping[str, StatsReport], stack: str) -> list[UnsavedDatabase]:
+    """Return the unacknowledged databases of those services of a stack that are in `view`, running tasks' first."""
+    reported = reported_by_service(view, reports)
+    databases = {
+        UnsavedDatabase(service.name, path, files.volume)
+        for service in view.find(SERVICES, "stack", stack)
+        for _, files in reported.get(service.name.casefold(), ())
+        for path in files.databases
+        if path not in service.acknowledged_files
+    }
+    return sorted(databases, key=lambda database: (database.volume, database.service, database.path))[:_MAX_DATABASES]
 
 
 def for_unsaved_files(view: StoreView, service: Service, reported: Sequence[ReportedFiles]) -> IssueAdvice | None:

@@ -15,7 +15,7 @@ from swarmpy.manager.api.backup_checks import backup_warnings
 from swarmpy.manager.api.conflicts import find_conflicts
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.data_moves import data_image, spec_warnings
+from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.exceptions import Need
 from swarmpy.model.config import ConfigSpec
@@ -64,6 +64,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
         if not needs:
             visible = view if caller.is_admin else FilteredView(view, caller)
             response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
+            response.notes.extend(renamed_stack_notes(visible, spec) if before is None else ())
             response.warnings.extend(backup_warnings(view, None if before is None else before.spec, spec))
         if not named:  # a deployer cannot read claims, and learns only the digest of a tag in its own stack
             response.data_image = data_image(view, spec, "" if caller.is_admin else f"{stack}_")

@@ -112,7 +112,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         task = find_task(self._store.view(), request.ref)
         lines = await read_last_lines(self._store, self._broker, task.id)
         # The caller may read the whole log, and a traceback is of little use without its lines of source code.
-        return pb.QuoteLogsResponse(lines=masked_lines(self._store.view(), task, lines, with_files=False))
+        return pb.QuoteLogsResponse(lines=masked_lines(self._store.view(), task, lines, for_log_reader=True))
 
     async def PurgeLogs(self, request: pb.PurgeLogsRequest, context: Any) -> pb.PurgeLogsResponse:  # noqa: N802  # the same
         subject = _resolve(self._store.view(), request.ref, "")

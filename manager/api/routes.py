@@ -192,8 +192,8 @@ def route_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     edge = get_cluster(view).spec.edge
     if not edge.acme_email and any(route.tls is TlsMode.ACME for route in spec.routes):
         yield (
-            "ACME is off, so no certificate is ordered: have an admin run `swarmpy swarm update --acme-email ADDRESS`, "
-            "or set the route's TLS to internal, secret:NAME or off"
+            "ACME is off, so it gets no certificate: have an admin run `swarmpy swarm update --acme-email ADDRESS`, "
+            "or change its TLS"
         )
     for route in spec.routes if edge.acme_dns.provider else ():
         if route.is_wildcard and route.tls is TlsMode.ACME and not edge.acme_dns.contains(route.host):

@@ -19,6 +19,7 @@ from swarmpy.manager.access.advice import issue_for
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.alerts.clocks import with_client_clock_issue
+from swarmpy.manager.alerts.unsaved_files import unsaved_databases
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
 from swarmpy.manager.api.command_runs import run_spec, waiting_for_exec
@@ -428,6 +429,14 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         issues = [issue for issue in issues if issue.kind != "token" or view.get(TOKENS, issue.object_id)]
         issues = [issue_for(current_caller(), one, view.get(SERVICES, one.object_id)) for one in issues[:MAX_ISSUES]]
         return pb.ListIssuesResponse(issues=[cast(types.ClusterIssue, to_proto(issue)) for issue in issues])
+
+    async def ListUnsavedDatabases(
+        self, request: pb.ListUnsavedDatabasesRequest, context: Any
+    ) -> pb.ListUnsavedDatabasesResponse:
+        response = pb.ListUnsavedDatabasesResponse()
+        for database in unsaved_databases(self._store.view(), self._reports(), request.stack):
+            fill(response.databases.add(), database)
+        return response
 
     async def GetConsensus(self, request: pb.GetConsensusRequest, context: Any) -> pb.GetConsensusResponse:
         return await self._consensus.get()

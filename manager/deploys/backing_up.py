@@ -40,7 +40,7 @@ from swarmpy.model.protection import keep_backups
 from swarmpy.model.restore_point import BackupRequest, RestorePoint, SavedService
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.update_defaults import has_new_image_for_data
+from swarmpy.model.update_defaults import has_new_image_for_data, is_database
 from swarmpy.stack.plan import STOP_MARGIN_S, DeployAction, takes_data
 from swarmpy.units import human_bytes
 
@@ -216,6 +216,20 @@ def _omitted(state: DeployState, owners: Sequence[Service], backups: Sequence[Re
             seen.update(names)
 
 
+def _exposed_data(state: DeployState, point: RestorePoint) -> list[str]:
+    """Return the data without a backup that the new images are likely to migrate: their own, and their databases'.
+
+    Far more is within their reach, and is backed up if it can be. But a new proxy is no reason for a warning.
+    """
+    needed = {name for saved in point.services if saved.name in point.updated for name in saved.after}
+    owners, others = list[Service](), list[Service]()
+    for service in stack_services(state.view, state.deploy.stack):
+        is_exposed = service.name in point.updated or (service.name in needed and is_database(service.effective_spec))
+        (owners if is_exposed else others).append(service)
+    own = set(_omitted(state, owners, ())).difference(_omitted(state, others, ()))
+    return [name for name in point.omitted if name in own]
+
+
 def _with_point(
     state: DeployState,
     point: RestorePoint,
@@ -224,10 +238,11 @@ def _with_point(
     volumes: Mapping[str, Covered],
 ) -> StackDeploy:
     notes = []
-    if unprotected := [name for name in point.omitted if name not in volumes]:
+    if unprotected := [name for name in _exposed_data(state, point) if name not in volumes]:
         notes.append(
             f"the new image of {', '.join(point.updated)} may migrate data that has no backup: "
-            f"{', '.join(unprotected)}. To have a way back, use named volumes with `x-swarmpy.backup` and a target"
+            f"{', '.join(unprotected)}. For a way back, set `x-swarmpy.backup` and a target"
+            + (", and use named volumes" if any(name.startswith("/") for name in unprotected) else "")
         )
     if retried is not None:
         notes.append(f"a rollback with data returns to before deploy {retried.deploy_number}, the first attempt")

@@ -16,7 +16,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.legacy_messages import UNHEALTHY_PREFIX
 from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.masking import HIDDEN, ValueMasker
+from swarmpy.model.masking import HIDDEN, ValueMasker, is_plain_path
 from swarmpy.model.payloads import archives, split_payload_id
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
@@ -32,11 +32,11 @@ class QuoteMasker:
     """Masks the output of tasks. It caches the values of a few versions, since large secrets are slow to split.
 
     Args:
-        with_files: also mask the contents of the service's uploaded files.
+        for_log_reader: leave what explains many failures: the text of uploaded files, and variables that are paths.
     """
 
-    def __init__(self, *, with_files: bool = True) -> None:
-        self._with_files = with_files
+    def __init__(self, *, for_log_reader: bool = False) -> None:
+        self._for_log_reader = for_log_reader
         self._by_version: dict[str, ValueMasker] = {}
 
     def mask(self, view: StoreView, task: Task, output: str) -> str:
@@ -47,7 +47,9 @@ class QuoteMasker:
         if not output:
             return output
         version_id = task.service_version_id
-        masker = self._by_version.pop(version_id, None) or _read_values(view, version_id, with_files=self._with_files)
+        masker = self._by_version.pop(version_id, None) or _read_values(
+            view, version_id, for_log_reader=self._for_log_reader
+        )
         if masker is None:
             return HIDDEN
         self._by_version[version_id] = masker
@@ -69,9 +71,9 @@ class QuoteMasker:
         return status
 
 
-def masked_lines(view: StoreView, task: Task, lines: Iterable[str], *, with_files: bool = True) -> tuple[str, ...]:
+def masked_lines(view: StoreView, task: Task, lines: Iterable[str], *, for_log_reader: bool = False) -> tuple[str, ...]:
     """Return lines of a task's output without its values."""
-    quotes = QuoteMasker(with_files=with_files)
+    quotes = QuoteMasker(for_log_reader=for_log_reader)
     return tuple(quotes.mask(view, task, line) for line in lines)
 
 
@@ -84,7 +86,7 @@ def masked_message(view: StoreView, task_id: str, error: SwarmError) -> str:
     return outcome + separator + (HIDDEN if task is None else QuoteMasker().mask(view, task, output))
 
 
-def _read_values(view: StoreView, version_id: str, *, with_files: bool) -> ValueMasker | None:
+def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> ValueMasker | None:
     version = view.get(SERVICE_VERSIONS, version_id)
     if version is None:
         return None
@@ -95,13 +97,13 @@ def _read_values(view: StoreView, version_id: str, *, with_files: bool) -> Value
             return None
         values.append(data.decode(errors="replace"))
     capacity_bytes = _MAX_ARCHIVED_BYTES
-    for part, *others in archives(container).values() if with_files else ():
+    for part, *others in archives(container).values() if not for_log_reader else ():
         if (data := read_secret(view, part.payload)) is None:
             return None
         entries = [] if others else _small_archive(data, capacity_bytes)
         capacity_bytes -= content_bytes(entries)
         values += (one.data.decode(errors="replace") for one in entries if b"\0" not in one.data)
-    return ValueMasker(values, container.env)
+    return ValueMasker(values, (entry for entry in container.env if not (for_log_reader and is_plain_path(entry))))
 
 
 def _small_archive(data: bytes, max_bytes: int) -> list[TreeEntry]:

@@ -138,7 +138,7 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
     if before is None or before.update.order is not spec.update.order:
         warnings += _second_writer_warnings(with_known_volumes(view, spec))
     if before is None:
-        warnings += _renamed_stack_warnings(view, spec)
+        warnings += _twin_warnings(view, spec)
     elif before.task != spec.task:
         warnings += _mount_warnings(view, with_known_volumes(view, spec), with_known_volumes(view, before))
         warnings += _target_warnings(view, spec, before)
@@ -303,23 +303,25 @@ def _second_writer_warnings(spec: ServiceSpec) -> Iterator[str]:
         )
 
 
-def _renamed_stack_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Warn of the data that the same service has in another stack.
+def renamed_stack_notes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a note for each volume of a new service for which the same service has data in another stack.
 
-    It is no error, since a second copy of a stack, such as one for staging, looks exactly like a renamed stack.
+    It is no warning, since a second copy of a stack, such as one for staging, looks exactly like a renamed stack.
     """
     stack = spec.labels.get(STACK_LABEL)
     if not stack or not (kept := renames.kept_volumes(spec)):
         return
     own = {data.claim.source for data in replica_data(view, spec)}
-    for mount in (one for one in renames.stack_volumes(spec) if one in kept and one.source not in own):
-        is_new = not claims_by(view, "volume", mount.source)
+    for mount in renames.stack_volumes(spec):
+        is_new = mount in kept and mount.source not in own and not claims_by(view, "volume", mount.source)
         if is_new and (names := sorted(set(_volumes_in_other_stacks(view, spec, stack, mount.source)))):
-            yield (
-                f"volume {mount.source} starts empty, which is right for a new stack; only if you have renamed a "
-                f"stack, its data is in {' or '.join(names[:_MAX_OTHER_STACKS])}"
-                f"{' or similar' if names[_MAX_OTHER_STACKS:] else ''}: set that as the volume's `name` in the file"
-            )
+            others = " or ".join(names[:_MAX_OTHER_STACKS]) + (" or similar" if names[_MAX_OTHER_STACKS:] else "")
+            yield f"volume {mount.source} is new. If you renamed a stack, set its `name` to {others} to keep the data"
+
+
+def _twin_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    if not (stack := spec.labels.get(STACK_LABEL)) or not renames.kept_volumes(spec):
+        return
     for service in view.all(SERVICES):
         if service.stack not in ("", stack) and (volume := renames.twin_volume(service.spec, spec)):
             yield f"service {service.name} also writes to volume {volume}: if its stack was renamed, remove that stack"

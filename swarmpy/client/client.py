@@ -330,12 +330,10 @@ class Client:
             SwarmError: FAILED_PRECONDITION if the version is bad, the update paused or was rolled back, or no more
                 tasks will be started; DEADLINE_EXCEEDED if the service made no progress for ten minutes.
         """
-        from swarmpy.client.waiting import converge
+        from swarmpy.client.waiting import service_wait_type
 
-        policy = service.spec.rollback if rollback else service.spec.update
-        return await converge(
-            self, service, monitor_s=policy.monitor_s, show=show, rollback=rollback, now=self._call.clock.now()
-        )
+        wait_type = service_wait_type((await self.cluster.get()).cluster)
+        return await wait_type(self, service, rollback=rollback, now=self._call.clock.now()).follow(show)
 
     @cached_property
     def services(self) -> Services:

@@ -52,6 +52,7 @@ class SpecCheck(Model, frozen=True):
     `warnings` say what storing it would mean for the service's data. `conflicts` are the names, ports and routes that
     are taken, and other reasons for which the write would fail; they are reported only if nothing is refused.
     `data_image` is the image of a new service's tag that last ran on the data it would find, if any did.
+    `notes` need no action in most cases.
     """
 
     refusals: tuple[Problem, ...] = ()
@@ -60,3 +61,4 @@ class SpecCheck(Model, frozen=True):
     warnings: tuple[str, ...] = ()
     conflicts: tuple[Problem, ...] = ()
     data_image: str = ""
+    notes: tuple[str, ...] = ()

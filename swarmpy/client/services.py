@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from swarmpy.model.history import HistoryEntry, StackRollbackStep
     from swarmpy.model.network import NetworkSpec
     from swarmpy.model.secret import SecretSpec
+    from swarmpy.model.unsaved_files import UnsavedDatabase
     from swarmpy.model.verdict import NodeVerdict
     from swarmpy.spec_diff.versions import VersionDiff
 
@@ -401,7 +402,15 @@ class Services:
         stored = from_proto(response.service, ServiceSpec) if response.HasField("service") else None
         refusals = tuple(Problem(one.path, one.message) for one in response.refusals)
         conflicts = tuple(Problem(one.path, one.message) for one in response.conflicts)
-        return SpecCheck(refusals, stored, response.user, tuple(response.warnings), conflicts, response.data_image)
+        warnings, notes = tuple(response.warnings), tuple(response.notes)
+        return SpecCheck(refusals, stored, response.user, warnings, conflicts, response.data_image, notes)
+
+    async def unsaved_databases(self, stack: str) -> Sequence[UnsavedDatabase]:
+        """Return the unacknowledged databases that a stack's tasks have written outside any volume (at most 1,000)."""
+        from swarmpy.model.unsaved_files import UnsavedDatabase
+
+        response = await self._call(self._stub.ListUnsavedDatabases, pb.ListUnsavedDatabasesRequest(stack=stack))
+        return [from_proto(database, UnsavedDatabase) for database in response.databases]
 
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
         """Return the scheduler's evaluation of each node for the service's next task."""

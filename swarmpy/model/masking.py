@@ -32,6 +32,7 @@ _LONG_PREFIX: Final = 12
 _URL_PASSWORD: Final = re.compile(r"://[^\s:/@]{0,256}:([^\s/]{1,256})@")
 _ASSIGNED_VALUE: Final = re.compile(r"""(?:=|: |":) ?["']?([^\s"',;&]+)""")
 _CREDENTIAL_NAME: Final = re.compile("PASS|PW|SECRET|KEY|TOKEN|AUTH|CRED|PIN|SALT", re.IGNORECASE)
+_PATH_WORD: Final = re.compile(r"[A-Z]?[a-z]{0,15}[0-9]{0,2}")
 _PLACEHOLDER: Final = re.compile(r"\{\{[^{}]{0,256}\}\}")
 _TRUNCATION_MARK: Final = " ..."
 
@@ -91,6 +92,14 @@ def _is_name(entry: str) -> bool:
     """Return whether an environment variable's value is a plain word, such as a database's name, and no password."""
     name, _, value = entry.partition("=")
     return value.isalpha() and len(value) < _LONG_PREFIX and not _CREDENTIAL_NAME.search(name)
+
+
+def is_plain_path(entry: str) -> bool:
+    """Return whether an environment variable's value is a file's path made of words, such as `/data/app-2.db`."""
+    name, _, value = entry.partition("=")
+    path = value.removeprefix("sqlite:").lstrip(".")
+    words = re.split("[/._-]+", path)
+    return path.startswith("/") and all(map(_PATH_WORD.fullmatch, words)) and not _CREDENTIAL_NAME.search(name)
 
 
 def _continues_name(character: str) -> bool:

@@ -51,6 +51,17 @@ class UnsavedFiles(Model, frozen=True):
         return [*databases, *(path for path in self.changed if not _is_covered(path, acknowledged))]
 
 
+class UnsavedDatabase(Model, frozen=True):
+    """A database that a service has written outside any volume, and that no user has acknowledged.
+
+    `volume` is where a node keeps the copy of a stopped task. It is empty while the task is running.
+    """
+
+    service: str
+    path: str
+    volume: str = ""
+
+
 def with_path(paths: Collection[str], path: str) -> Collection[str]:
     """Add a path to a summary of at most `MAX_PATHS` printable ones, in which directories stand for their contents."""
     if _is_covered(path, paths):

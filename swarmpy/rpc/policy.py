@@ -102,6 +102,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Control": {
         "GetCluster Watch": Policy(Runs.READ, Role.VIEWER, "view the cluster"),
         "GetConsensus": Policy(Runs.HERE, Role.VIEWER, "view the cluster"),  # must work without a quorum
+        "ListUnsavedDatabases": Policy(Runs.LEADER_UNLESS_STALE, Role.VIEWER, "view the cluster"),
         "ListIssues": Policy(Runs.LEADER_UNLESS_STALE, Role.VIEWER, "view the cluster"),
         "GetNode ListNodes": Policy(Runs.READ, Role.VIEWER, "view the cluster", nodes=Nodes.READERS),
         "GetService ListServices": Policy(Runs.READ, Role.VIEWER, "view services", nodes=Nodes.READERS),

@@ -89,15 +89,16 @@ class UploadBuilder:
             )
         else:
             fix = volume_edit(bind, volume)
-        message = f"{written} is on no node, and {cause}. To keep data there, write {fix}"
-        if bind.mount.read_only:
-            return message
-        if not source.exists():
-            return f"{message}. To send files, create them and add `:ro`. {_ADOPT}"
-        message += f". If the service only reads it, write {bind.edit(written, read_only=True)}"
-        command = shlex.join(["swarmpy", "volume", "import", "--node", "NODE", f"{self._stack}_{volume}", written])
-        fill = f" A new volume is empty: fill it first with `{command}`." if source.is_dir() else ""
-        return f"{message}.{fill} {_ADOPT}"
+        lines = [f"{written} is on no node, and {cause}.", f"To keep data there, write {fix}."]
+        if not bind.mount.read_only:
+            command = shlex.join(["swarmpy", "volume", "import", "--node", "NODE", f"{self._stack}_{volume}", written])
+            lines += [f"A new volume is empty: fill it first with `{command}`."] if source.is_dir() else []
+            if source.exists():
+                lines.append(f"If the service only reads it, write {bind.edit(written, read_only=True)}.")
+            else:
+                lines.append("To send files, create them and add `:ro`.")
+            lines.append(_ADOPT)
+        return "\n    ".join(lines)
 
     def _suggest_volume(self, source: str) -> str:
         if source not in self._data_volumes:

@@ -1,7 +1,7 @@
-"""One line about each service: what is kept, whether it fails over, and what an update does. Pure.
+"""A table row for each service: what it keeps, what happens if its node fails, and how it is updated. Pure.
 
-Nothing is decided here. Each part reports the answer of the code that owns its question, and names the key that
-changes that answer.
+Nothing is decided here. Each cell reports the answer of the code that owns its question. The manual has the keys that
+change those answers.
 """
 
 from __future__ import annotations
@@ -9,37 +9,33 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from swarmpy.model.absence import JOB_WAIT_S
 from swarmpy.model.image_volumes import can_keep_volumes, unnamed_data_paths
 from swarmpy.model.mounts import is_per_task, local_mounts, normalize_path, writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import can_run_on, shareable_mounts, sharing_services
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import FailureAction, VolumeAffinity, enum_name
+from swarmpy.model.spec import Mount, ServiceSpec
+from swarmpy.model.states import FailureAction, UpdateOrder, VolumeAffinity
 from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.volume import LOCAL
 from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
-from swarmpy.stack.warning_format import join_words
 
-_UNKNOWN_VOLUMES: Final = "any VOLUME that the node finds"
-_ON_FAILURE: Final = {
-    FailureAction.PAUSE: "pauses",
-    FailureAction.CONTINUE: "continues",
-    FailureAction.ROLLBACK: "rolls back",
-}
+HEADINGS: Final = ("SERVICE", "KEEPS", "IF ITS NODE FAILS", "UPDATES")
+_UNKNOWN_VOLUMES: Final = "any VOLUME of its image"
+_WAITS: Final = "waits for it"
+_ON_FAILURE: Final = {FailureAction.PAUSE: "pauses on a failure", FailureAction.CONTINUE: "continues on a failure"}
 
 
 class ServiceBehavior(NamedTuple):
-    """The parts of a service's line. `update` is empty for a job whose image has no tag to follow."""
+    """The cells of a service's row."""
 
     name: str
     data: str
     failover: str
     update: str
-
-    def __str__(self) -> str:
-        return f"{self.name}: {'; '.join(filter(None, (self.data, self.failover, self.update)))}"
 
     def as_document(self) -> dict[str, str]:
         return {"Name": self.name, "Data": self.data, "Failover": self.failover, "Update": self.update}
@@ -58,58 +54,59 @@ def describe_service(
         stack: all services of its stack, including this one.
         declared: the `VOLUME` paths of its image; None if they are unknown.
     """
-    data, update = ", ".join(_data(service, declared)), ", ".join(_update(service, pull_policy))
+    data, update = "; ".join(_data(service, declared)), "; ".join(_update(service, pull_policy))
     return ServiceBehavior(service.name, data, _failover(service, stack, nodes), update)
 
 
 def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
     spec = service.effective_spec
-    kept = sorted({normalize_path(mount.target) for mount in writable_mounts(spec.task) if not is_per_task(mount)})
-    is_pending = declared is None and can_keep_volumes(service.spec)
-    yield f"keeps {join_words([*kept, _UNKNOWN_VOLUMES] if is_pending else kept or ['no data'])} (volumes)"
-    if sent := writable_archives(spec.task.container):
-        yield f"each task gets a fresh copy of {join_words(sorted(sent))}"
+    kept = sorted({normalize_path(mount.target) for mount in _lasting_mounts(spec)})
+    lost = {normalize_path(mount.target) for mount in writable_mounts(spec.task)}
+    lost.update(writable_archives(spec.task.container))
+    unknown = [_UNKNOWN_VOLUMES] if declared is None else []
     if can_keep_volumes(service.spec):
-        return
-    if fresh := [path for path in unnamed_data_paths(service.spec.task, declared or ()) if path not in kept]:
-        yield f"{join_words(fresh)} {'is' if len(fresh) == 1 else 'are'} fresh in each task {_why_fresh(service.spec)}"
-    elif declared is None:
-        yield f"any VOLUME of its image is fresh in each task {_why_fresh(service.spec)}"
+        kept, unknown = kept + unknown, []
+    else:
+        lost.update(unnamed_data_paths(service.spec.task, declared or ()))
+    yield ", ".join(kept) or "nothing"
+    if paths := sorted(lost.difference(kept)) + unknown:
+        yield f"loses writes to {', '.join(paths)}"
 
 
-def _why_fresh(spec: ServiceSpec) -> str:
-    if spec.mode.kind.is_job:
-        return "of a job"
-    if spec.task.placement.volume_affinity is VolumeAffinity.NONE:
-        return "with volume_affinity: none"
-    return f"because its tasks overlap ({'update.canary' if spec.release.has_canary else 'update_config.order'})"
+def _lasting_mounts(spec: ServiceSpec) -> list[Mount]:
+    """Return the writable mounts whose files a task's successor gets."""
+    mounts = (mount for mount in writable_mounts(spec.task) if not is_per_task(mount))
+    return [mount for mount in mounts if mount.driver_options.get("type") != "tmpfs"]
 
 
 def _failover(service: Service, stack: Sequence[Service], nodes: Collection[Node]) -> str:
     spec = service.effective_spec
+    groups = sharing_services([other.spec for other in stack]) if service.has_safe_defaults else []
+    group = next((group for group in groups if service.spec in group.specs), None)
+    members = [service] if group is None else [other for other in stack if other.spec in group.specs]
+    if sum(all(can_run_on(member.spec, node) for member in members) for node in nodes) <= 1:
+        return f"{_WAITS} (no other node{' fits' if len(nodes) > 1 else ''})"
     if spec.mode.kind.is_global:
-        return "runs on each node (mode)"
-    groups = sharing_services([one.spec for one in stack]) if service.has_safe_defaults else []
-    group = next((one for one in groups if service.spec in one.specs), None)
-    members = [service] if group is None else [one for one in stack if one.spec in group.specs]
-    if sum(all(can_run_on(one.spec, node) for one in members) for node in nodes) <= 1:
-        is_constrained = len(nodes) > 1 and any(one.spec.task.placement.constraints for one in members)
-        return "has no other node to fail over to" + (" (placement)" if is_constrained else "")
+        return "still runs on the others"
     shared = () if group is None else group.volumes
-    writers = [one for one in members if _writes_to(one.spec, shared)]
-    holders = [one for one in members if _waits(one) or (one in writers and not _may_leave(one.spec))]
-    if not holders and spec.at_most_one:
-        return "fails over only once its node is known to be off (at_most_one)"
-    if not holders:
-        without = bool(writers or local_mounts(spec.task))
-        return "fails over without its local data (or set volume_affinity: require)" if without else "fails over"
-    if group is None:
-        return "does not fail over (or set volume_affinity: prefer)"
-    own = [volume for volume in shared if volume in shareable_mounts(spec.task)]
-    if any(one.spec.mode.kind.is_job for one in holders):  # no setting would make a job fill another copy
-        return f"does not fail over, since it shares {join_words(own)} (or set volume_affinity: none)"
-    where = "" if holders == [service] else f" on {join_words([one.name for one in holders])}"
-    return f"does not fail over, since it shares {join_words(own)} (or set volume_affinity: prefer{where})"
+    writers = [member for member in members if _writes_to(member.spec, shared)]
+    if any(_waits(member) or (member in writers and not _may_leave(member.spec)) for member in members):
+        own = [volume for volume in shared if volume in shareable_mounts(spec.task)]
+        return f"{_WAITS} (shares {', '.join(own)})" if own else _WAITS
+    moves = f"moves{_describe_moved_data(spec, is_shared=bool(writers))}"
+    if spec.at_most_one:
+        return f"{moves} once the node is known to be off"
+    return f"{moves} after {JOB_WAIT_S / 60:.0f} minutes" if spec.mode.kind.is_job else moves
+
+
+def _describe_moved_data(spec: ServiceSpec, *, is_shared: bool) -> str:
+    """Return what becomes of the data of a task that moves. Only a plugin knows if other nodes reach its volumes."""
+    mounts, local = _lasting_mounts(spec), local_mounts(spec.task)
+    if is_shared or any(mount in local for mount in mounts):
+        return " without its local data"
+    if any(mount.driver not in ("", LOCAL) for mount in mounts):
+        return " with what its plugin provides there"
+    return " with its data" if mounts else ""
 
 
 def _waits(service: Service) -> bool:
@@ -126,13 +123,26 @@ def _may_leave(spec: ServiceSpec) -> bool:
 
 def _update(service: Service, pull_policy: PullPolicy) -> Iterator[str]:
     spec = service.effective_spec
-    if not spec.mode.kind.is_job:
-        order = "starts with canaries" if spec.release.has_canary else f"is {enum_name(spec.update.order)}"
-        exception = " unless its image is new" if service.pauses_for_new_image else ""
-        yield f"an update {order} and {_ON_FAILURE[spec.update.failure_action]} on failure{exception} (update_config)"
+    if spec.mode.kind.is_job:
+        yield "with a new run" if spec.mode.schedule is None else "at its next run"
+    else:
+        yield _describe_order(spec)
+        if spec.update.failure_action in _ON_FAILURE:
+            yield _ON_FAILURE[spec.update.failure_action]
     image = spec.task.container.image
     tag = spec.labels.get(IMAGE_LABEL, "")
     if tag and "@" not in tag and not is_swarm_image(image):
         has_data = bool(writable_mounts(spec.task))
-        stays = keeps_digest(tag, pull_policy, has_data=has_data, has_safe_defaults=service.has_safe_defaults)
-        yield f"the image {'stays' if stays else 'follows its tag'} (pull_policy)"
+        if keeps_digest(tag, pull_policy, has_data=has_data, has_safe_defaults=service.has_safe_defaults):
+            yield "the image stays until you ask"
+
+
+def _describe_order(spec: ServiceSpec) -> str:
+    if spec.release.has_canary:
+        return "with canaries first"
+    if spec.update.order is UpdateOrder.START_FIRST:
+        return "without a stop"
+    if spec.mode.kind.is_global:
+        return "with a short stop on each node"
+    is_rolling = 0 < spec.update.parallelism < spec.mode.replicas
+    return "with a short stop of each replica" if is_rolling else "with a short stop"

@@ -477,6 +477,6 @@ def _parse_monitor_s(keys: Keys, path: str, diagnostics: StackDiagnostics) -> fl
         diagnostics.warn(
             keys["monitor"],
             f"{path}.monitor",
-            f"is treated as {default}, as in Docker: use 1ms for almost no monitoring",
+            f"is treated as {default}, as in Docker: remove it, or set how long new tasks must stay up",
         )
     return found or None

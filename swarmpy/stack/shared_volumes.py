@@ -71,11 +71,8 @@ class GroupReview:
         replicated = [f"{count} replicas of {spec.name}" for spec in specs if (count := peak_tasks(spec)) > 1]
         if not replicated or colocation.are_kept_together(specs, colocation.available_nodes(self.nodes)):
             return ""
-        return (
-            f"all {join_words(replicated)} run on one node, because {join_words([spec.name for spec in specs])} share "
-            f"{_describe(self.group.volumes)}; they fail over only if all writers have `volume_affinity: prefer`, and "
-            "spread only with a volume on a file server"
-        )
+        names, volumes = join_words([spec.name for spec in specs]), _describe(self.group.volumes)
+        return f"all {join_words(replicated)} run on one node, because {names} share {volumes}"
 
     def labels(self) -> dict[str, str]:
         """Return the labels that tell the managers about the whole group before all its services exist."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -49,8 +50,8 @@ async def test_database_changes_its_image_only_when_asked(registry: ScriptedRegi
         registry.fail("manifest", Status(400), times=2)  # HEAD, and then GET
         first, _, notes = await deploy(1)
         assert "cannot resolve the digest" in notes
-        assert "s_db: keeps /data and any VOLUME that the node finds (volumes); has no other node" in notes
-        assert "s_db: keeps /data and /state (volumes)" in notes  # what the node has found
+        assert re.search(r"\ndb +/data, any VOLUME of its image +waits for it \(no other node\)", notes)
+        assert re.search(r"\ndb +/data, /state ", notes)  # what the node has found
         publish(2)
         assert (await deploy(1))[:2] == (first, "1")
         second, version, _ = await deploy(2)

@@ -152,6 +152,7 @@ async def test_data_outside_volumes_is_reported_and_kept_until_it_is_acknowledge
     hostname = swarm.run_in(task, "cat", "/etc/hostname").stdout
     copies = [tmp_path / "files" / name for name in await save("service cp")]
     assert [one.read_text() for one in copies] == [hostname, "secret\n"]
+    assert [database.path for database in await swarm.client.services.unsaved_databases("notes")] == ["/srv/a.db"]
 
     await run("stack rm notes")
     await run(f"{DEPLOY} compose.yaml notes")

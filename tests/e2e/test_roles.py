@@ -82,6 +82,7 @@ IDLE = process_spec("idle", "sleep", "1000", replicas=0)
 CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
+    "ListUnsavedDatabases "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats "
     "GetUpgrade ListBackups ListPoints ListMutes ListSwarmImages ListDeploys WaitDeploy ListOperations",
     OPERATOR: "Unmute PingNodes CancelOperation",

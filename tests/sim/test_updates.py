@@ -10,8 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.session import Session
-from swarmpy.cli.stack.client_deploy import back_up_before_update
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.legacy.deploy import back_up_before_update
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store.tables import TOKENS
 from swarmpy.model.access import Grant, Role, Token
@@ -21,6 +21,7 @@ from swarmpy.model.deploy_run import DeployEventKind
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.spec import Mount, NetworkAttachment, Placement, ServiceMode
 from swarmpy.model.states import ModeKind, MountType, TaskState
+from swarmpy.model.update_defaults import DATABASE_LABEL
 from swarmpy.model.volume_transfer import TransferStep
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.policy import PACKAGE, policy_of
@@ -54,6 +55,11 @@ def with_container(desired, **fields):
 
 def db(number=1, fate="", backup=DUMP):
     return ready_made("db", number, fate=fate, volume="data", backup=backup)
+
+
+def well_known(database):
+    labels = {**database.spec.labels, DATABASE_LABEL: "PG_VERSION=17"}
+    return replace(database, spec=replace(database.spec, labels=labels))
 
 
 def wiki(number, fate="", **fields):
@@ -212,12 +218,25 @@ async def test_a_database_that_is_down_blocks_the_update_of_its_application(worl
 
 
 @scenario
+async def test_a_new_proxy_is_not_said_to_migrate_the_data_behind_it(world):
+    static = (Mount(type=MountType.VOLUME, source="app_static", target="/static"),)
+
+    def stack(number):
+        proxy = with_container(ready_made("proxy", number, after=["wiki"]), mounts=static)
+        return well_known(db(backup=None)), with_container(wiki(1), mounts=static), proxy
+
+    app = await deployed(world, *stack(1))
+    await app.deploy(*stack(2))
+    assert app.latest.result is SUCCEEDED and "may migrate" not in app.notes()
+
+
+@scenario
 async def test_data_without_a_backup_is_named_and_new_backup_settings_count(world):
     uploads = Mount(type=MountType.BIND, source="/srv/uploads", target="/uploads")
-    app = await deployed(world, db(backup=None), with_container(wiki(1), mounts=(uploads,)))
-    await app.deploy(db(backup=None), with_container(wiki(2), mounts=(uploads,)))
+    app = await deployed(world, well_known(db(backup=None)), with_container(wiki(1), mounts=(uploads,)))
+    await app.deploy(well_known(db(backup=None)), with_container(wiki(2), mounts=(uploads,)))
     assert app.latest.result is SUCCEEDED and "has no backup: app_data, /srv/uploads." in app.notes()
-    await app.deploy(db(), with_container(wiki(3), mounts=(uploads,)))
+    await app.deploy(well_known(db()), with_container(wiki(3), mounts=(uploads,)))
     assert app.latest.result is SUCCEEDED and "has no backup: /srv/uploads." in app.notes()
     output = (await run_command(world.cluster, "stack", "rollback", "--with-data", APP)).output
     assert "app_data LOSES" in output and "/srv/uploads has no backup from then" in output

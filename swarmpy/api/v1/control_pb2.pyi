@@ -1449,6 +1449,7 @@ class CheckSpecResponse(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     CONFLICTS_FIELD_NUMBER: _builtins.int
     DATA_IMAGE_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """the caller"""
     data_image: _builtins.str
@@ -1467,6 +1468,10 @@ class CheckSpecResponse(_message.Message):
     def conflicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckSpecResponse.Refusal]:
         """taken names, ports and routes, and the like; empty if there are refusals"""
 
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """facts that need no action in most cases"""
+
     def __init__(
         self,
         *,
@@ -1476,10 +1481,11 @@ class CheckSpecResponse(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         conflicts: _abc.Iterable[Global___CheckSpecResponse.Refusal] | None = ...,
         data_image: _builtins.str = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "data_image", b"data_image", "refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "data_image", b"data_image", "notes", b"notes", "refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3517,6 +3523,72 @@ class LogsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LogsResponse: _TypeAlias = LogsResponse  # noqa: Y015
+
+@_typing.final
+class UnsavedDatabase(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    path: _builtins.str
+    """in the container"""
+    volume: _builtins.str
+    """where a node keeps the copy of a stopped task; empty while the task is running"""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        path: _builtins.str = ...,
+        volume: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "service", b"service", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UnsavedDatabase: _TypeAlias = UnsavedDatabase  # noqa: Y015
+
+@_typing.final
+class ListUnsavedDatabasesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STACK_FIELD_NUMBER: _builtins.int
+    stack: _builtins.str
+    def __init__(
+        self,
+        *,
+        stack: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stack", b"stack"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListUnsavedDatabasesRequest: _TypeAlias = ListUnsavedDatabasesRequest  # noqa: Y015
+
+@_typing.final
+class ListUnsavedDatabasesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATABASES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def databases(self) -> _containers.RepeatedCompositeFieldContainer[Global___UnsavedDatabase]: ...
+    def __init__(
+        self,
+        *,
+        databases: _abc.Iterable[Global___UnsavedDatabase] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListUnsavedDatabasesResponse: _TypeAlias = ListUnsavedDatabasesResponse  # noqa: Y015
 
 @_typing.final
 class ListIssuesRequest(_message.Message):

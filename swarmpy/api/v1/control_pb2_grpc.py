@@ -310,6 +310,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListIssuesRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListIssuesResponse.FromString,
                 _registered_method=True)
+        self.ListUnsavedDatabases = channel.unary_unary(
+                '/swarmpy.api.v1.Control/ListUnsavedDatabases',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListUnsavedDatabasesRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListUnsavedDatabasesResponse.FromString,
+                _registered_method=True)
         self.GetConsensus = channel.unary_unary(
                 '/swarmpy.api.v1.Control/GetConsensus',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetConsensusRequest.SerializeToString,
@@ -686,6 +691,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListUnsavedDatabases(self, request, context):
+        """The databases that a stack's tasks have written outside any volume, except for acknowledged paths.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetConsensus(self, request, context):
         """Returns the Raft status. Served by the manager that receives the call, even without a quorum.
         """
@@ -992,6 +1004,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ListIssues,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListIssuesRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListIssuesResponse.SerializeToString,
+            ),
+            'ListUnsavedDatabases': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUnsavedDatabases,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListUnsavedDatabasesRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListUnsavedDatabasesResponse.SerializeToString,
             ),
             'GetConsensus': grpc.unary_unary_rpc_method_handler(
                     servicer.GetConsensus,
@@ -2499,6 +2516,33 @@ class Control:
             '/swarmpy.api.v1.Control/ListIssues',
             swarmpy_dot_api_dot_v1_dot_control__pb2.ListIssuesRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.ListIssuesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListUnsavedDatabases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/ListUnsavedDatabases',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ListUnsavedDatabasesRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ListUnsavedDatabasesResponse.FromString,
             options,
             channel_credentials,
             insecure,

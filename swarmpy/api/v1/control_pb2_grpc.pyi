@@ -112,6 +112,8 @@ class ControlStub:
     """Sends a DNS query to a task's name server, through the task's node."""
     ListIssues: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListIssuesRequest, _control_pb2.ListIssuesResponse]
     """Lists current cluster problems. Served by the leader, which has the nodes' disk usage, unless the read is stale."""
+    ListUnsavedDatabases: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListUnsavedDatabasesRequest, _control_pb2.ListUnsavedDatabasesResponse]
+    """The databases that a stack's tasks have written outside any volume, except for acknowledged paths."""
     GetConsensus: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetConsensusRequest, _control_pb2.GetConsensusResponse]
     """Returns the Raft status. Served by the manager that receives the call, even without a quorum."""
     SaveSnapshot: _grpc.UnaryStreamMultiCallable[_control_pb2.SaveSnapshotRequest, _control_pb2.SaveSnapshotResponse]
@@ -202,6 +204,8 @@ class ControlAsyncStub(ControlStub):
     """Sends a DNS query to a task's name server, through the task's node."""
     ListIssues: _aio.UnaryUnaryMultiCallable[_control_pb2.ListIssuesRequest, _control_pb2.ListIssuesResponse]  # type: ignore[assignment]
     """Lists current cluster problems. Served by the leader, which has the nodes' disk usage, unless the read is stale."""
+    ListUnsavedDatabases: _aio.UnaryUnaryMultiCallable[_control_pb2.ListUnsavedDatabasesRequest, _control_pb2.ListUnsavedDatabasesResponse]  # type: ignore[assignment]
+    """The databases that a stack's tasks have written outside any volume, except for acknowledged paths."""
     GetConsensus: _aio.UnaryUnaryMultiCallable[_control_pb2.GetConsensusRequest, _control_pb2.GetConsensusResponse]  # type: ignore[assignment]
     """Returns the Raft status. Served by the manager that receives the call, even without a quorum."""
     SaveSnapshot: _aio.UnaryStreamMultiCallable[_control_pb2.SaveSnapshotRequest, _control_pb2.SaveSnapshotResponse]  # type: ignore[assignment]
@@ -619,6 +623,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ListIssuesResponse, _abc.Awaitable[_control_pb2.ListIssuesResponse]]:
         """Lists current cluster problems. Served by the leader, which has the nodes' disk usage, unless the read is stale."""
+
+    @_abc_1.abstractmethod
+    def ListUnsavedDatabases(
+        self,
+        request: _control_pb2.ListUnsavedDatabasesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ListUnsavedDatabasesResponse, _abc.Awaitable[_control_pb2.ListUnsavedDatabasesResponse]]:
+        """The databases that a stack's tasks have written outside any volume, except for acknowledged paths."""
 
     @_abc_1.abstractmethod
     def GetConsensus(

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from swarmpy.cli.rollout.status import describe_availability
+from swarmpy.cli.rollout.urls import find_urls
 from swarmpy.client.release_reports import rollback_message
 from swarmpy.client.rollout import Rollout
 from swarmpy.errors import Code, SwarmError
@@ -12,6 +15,7 @@ from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
 
 if TYPE_CHECKING:
+    from swarmpy.cli.session import Session
     from swarmpy.client import Client
 
 
@@ -40,7 +44,7 @@ async def recall_cause(client: Client, rollout: Rollout) -> list[str]:
         history = await client.services.history(service.id)
     except SwarmError:  # the rollout's own error is the one to report
         return []
-    return [f"Cause: {one.message}" for one in history if one.number == rollout.version and one.message]
+    return [f"Cause: {entry.message}" for entry in history if entry.number == rollout.version and entry.message]
 
 
 async def quote_task(client: Client, service_name: str, task: Task) -> list[str]:
@@ -58,6 +62,14 @@ async def quote_task(client: Client, service_name: str, task: Task) -> list[str]
         return [f"No output of {name} was found."]
     heading = f"Last lines of {name} (all of them: `swarmpy service logs {task.id}`):"
     return [heading, *(f"  | {line}".rstrip() for line in lines)]
+
+
+async def describe_serving(session: Session, client: Client, rollout: Rollout) -> str:
+    """Return whether a service is up after a failure, with its URL and the version that serves."""
+    urls: list[str] = []
+    with suppress(SwarmError):  # the rollout's own error is the one to report
+        urls = await find_urls(session, client, [rollout.service])
+    return describe_availability(rollout, next(iter(urls), ""))
 
 
 def next_step(rollout: Rollout) -> str:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from swarmpy.client.rollout import Rollout
 from swarmpy.model.release_progress import release_stage
 from swarmpy.model.release_status import ReleaseStage
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 
 _PHASES: Final = (
@@ -117,3 +117,15 @@ def _name_version(rollout: Rollout, tasks: Sequence[Task]) -> str:
     if rollout.service.spec_version != rollout.version and origin is not None and origin.restored_from:
         return f"{origin.restored_from}, commit {origin.source.short}" if origin.source else str(origin.restored_from)
     return " and ".join(map(str, sorted({task.spec_version for task in tasks})))
+
+
+def one_off_hint(rollout: Rollout) -> Iterator[str]:
+    """Yield the edit for a stack's new service that exits, and may not be meant to keep running."""
+    service = rollout.service
+    if not service.stack or service.spec_version > 1 or service.spec.endpoint.ports or service.spec.mode.kind.is_job:
+        return
+    for exited in rollout.last_exits[-1:]:
+        if exited.state is TaskState.COMPLETE:
+            yield "If it is meant to run once, give it `restart: on-failure` and deploy again."
+        elif exited.state is TaskState.FAILED and service.spec.restart.condition is RestartCondition.ON_FAILURE:
+            yield "If it is only a tool for `docker compose run`, give it `profiles: [tools]` and deploy with --prune."

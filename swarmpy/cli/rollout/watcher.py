@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from swarmpy.aio.cancellation import race
-from swarmpy.cli.rollout.failure import find_culprit, next_step, quote_task, recall_cause
+from swarmpy.cli.rollout.failure import describe_serving, find_culprit, next_step, quote_task, recall_cause
 from swarmpy.cli.rollout.notices import NoticeTracker
-from swarmpy.cli.rollout.status import describe_availability, describe_progress, format_seconds, unserved_ports_problem
-from swarmpy.cli.rollout.urls import find_urls
-from swarmpy.client.convergence import Convergence
-from swarmpy.client.waiting import follow
+from swarmpy.cli.rollout.status import describe_progress, format_seconds, unserved_ports_problem
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.hook import HookState
 from swarmpy.model.release_progress import is_update_open
@@ -24,6 +20,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
     from swarmpy.client.rollout import Rollout
+    from swarmpy.client.service_wait import Condition, ServiceWait
     from swarmpy.model.service import Service
 
 _REFRESH_INTERVAL_S: Final = 0.25
@@ -31,36 +28,39 @@ _ROLLOUT_FAILURES: Final = (Code.FAILED_PRECONDITION, Code.DEADLINE_EXCEEDED)
 
 
 class RolloutWatcher:
-    """Waits for the service that a mutation has returned. A wait may be cancelled and resumed, unless it `has_failed`.
+    """Shows the wait for one service. A wait may be cancelled and resumed, unless it `has_failed`.
 
     Args:
-        show: called with each change in progress.
+        show: called with each change in progress. By default, the stages of a release are printed.
         is_changed: False for a service that a deploy has left as it was.
+
+    Attributes:
+        first_log: the last lines of the first task that failed. An undo may remove a new service, with its logs.
     """
 
     def __init__(
         self,
         board: StatusBoard,
         client: Client,
-        service: Service,
+        wait: ServiceWait,
         *,
-        monitor_s: float,
-        show: Callable[[Progress], None],
+        show: Callable[[Progress], None] | None = None,
         rollback: bool = False,
         is_changed: bool = True,
     ) -> None:
-        self._board, self._client = board, client
+        self._board, self._client, self._wait = board, client, wait
+        self.state, service = wait.state, wait.state.service
         self.name, self.is_changed = service.name, is_changed
-        # Managers below feature level 10 complete a new service's release right after its hook, without monitoring it.
-        min_uptime_s = monitor_s if service.created_at == service.updated_at else 0.0
-        self.state = Convergence(service, rollback=rollback, now=board.session.now(), min_uptime_s=min_uptime_s)
-        self._monitor_s, self._show = monitor_s, show
+        self.first_log: list[str] = []
+        self._show, self._release_lines = show or self._show_release, set[str]()
         self._verb = _choose_verb(service, rollback=rollback)
         self._unreported_hook = service.spec_version if service.hook_state is not HookState.SUCCEEDED else 0
         self._notices: NoticeTracker | None = None
         self._has_ended = self.has_failed = False
+        if is_changed:
+            board.set(self.name, self.name, "submitted")
 
-    async def wait(self, until: Callable[[Progress], bool] | None = None) -> Progress:
+    async def wait(self, until: Condition | None = None) -> Progress:
         """Wait until the service has converged or needs the user, or else until `until` is true.
 
         Raises:
@@ -69,15 +69,9 @@ class RolloutWatcher:
         self._has_ended = False
         return await race(self._follow(until), self._keep_reporting())
 
-    async def _follow(self, until: Callable[[Progress], bool] | None) -> Progress:
+    async def _follow(self, until: Condition | None) -> Progress:
         try:
-            progress = await follow(
-                self._client,
-                self.state,
-                monitor_s=self._monitor_s,
-                show=self._on_progress,
-                until=until or (lambda progress: False),
-            )
+            progress = await self._wait.follow(self._on_progress, until or (lambda progress: False))
             if until is None:
                 self._finish(self.state.rollout())
         except SwarmError as error:
@@ -94,6 +88,14 @@ class RolloutWatcher:
         self._notices = self._notices or NoticeTracker()
         self._report_hook(self.state.service)
         self._show(progress)
+
+    def _show_release(self, progress: Progress) -> None:
+        """Print the stages and the verdict of a release. A before-update command alone is not worth these lines."""
+        policy = self.state.service.spec.release
+        for text in progress.release if policy.has_canary or policy.has_limits else ():
+            if text not in self._release_lines:
+                self._release_lines.add(text)
+                self._board.note(f"{self.name}: {text}")
 
     def _report_hook(self, service: Service) -> None:
         run = service.hook_run
@@ -122,27 +124,23 @@ class RolloutWatcher:
         """Return the lines that follow the error. They are about the state after any automatic rollback."""
         culprit, is_rolled_back = find_culprit(self.state.rollout()), self.state.is_rolled_back
         lines = await recall_cause(self._client, self.state.rollout()) if is_rolled_back else []
-        lines += await quote_task(self._client, self.name, culprit) if culprit else []
+        log = await quote_task(self._client, self.name, culprit) if culprit else []
+        lines, self.first_log = lines + log, self.first_log or log
         if is_rolled_back:
             lines += await self._wait_for_rollback()
         rollout = self.state.rollout()
         self._end_row("failed, rolled back" if is_rolled_back and rollout.progress.converged else "failed")
         if not rollout.service.spec.mode.kind.is_job:
-            urls: list[str] = []
-            with suppress(SwarmError):  # the rollout's own error is the one to report
-                urls = await find_urls(self._board.session, self._client, [rollout.service])
-            lines.append(describe_availability(rollout, next(iter(urls), "")))
+            lines.append(await describe_serving(self._board.session, self._client, rollout))
         verdict = rollout.service.current_verdict
         has_next_step = verdict is not None and verdict.message and rollout.progress.failure.endswith(verdict.message)
         return lines if has_next_step else [*lines, next_step(rollout)]
 
     async def _wait_for_rollback(self) -> list[str]:
         """Wait for the automatic rollback, and return a line on its failure, if any."""
-        self.state.follow_rollback()
         self._verb = "rolled back"
-        monitor_s = self.state.service.rollback_policy.monitor_s if self.state.is_rolling_out else 0.0
         try:
-            await follow(self._client, self.state, monitor_s=monitor_s, show=lambda progress: None)
+            await self._wait.follow_rollback()
         except SwarmError as error:
             return [f"During the rollback: {error.message}"]
         return []
@@ -151,12 +149,18 @@ class RolloutWatcher:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(_REFRESH_INTERVAL_S)
-            if self._notices is None or self._board.is_quiet:
+            if self._notices is None:
                 continue
             rollout = self.state.rollout()
+            if rollout.version == 1 and rollout.last_exits and not self.first_log:
+                self.first_log = await quote_task(self._client, self.name, rollout.last_exits[-1])
+            if self._board.is_quiet:
+                continue
             notices = self._notices.update(rollout, loop.time())
             if not self._has_ended:
-                self._board.set(self.name, self.name, describe_progress(rollout, self._verb, self._notices.problem))
+                # A terminal's row is replaced later. A pipe would keep each line, and so repeat a failure's cause.
+                problem = self._notices.problem if self._board.is_live else ""
+                self._board.set(self.name, self.name, describe_progress(rollout, self._verb, problem))
             for notice in notices:
                 quote = await quote_task(self._client, self.name, notice.quoted) if notice.quoted else []
                 self._board.note("\n".join((*notice.lines, *quote)))

@@ -64,17 +64,17 @@ async def wait_for_convergence(
     from swarmpy.cli.rollout.urls import route_warnings
     from swarmpy.cli.rollout.watcher import RolloutWatcher
     from swarmpy.client.completion import run_to_wait_for
+    from swarmpy.client.waiting import service_wait_type
 
     if service.timetable.next_at and not run_to_wait_for(service):
         session.echo(f"next run at {format_timestamp(service.timetable.next_at)}")
         return
     monitor_s = (service.rollback_policy if rollback else service.update_policy).monitor_s
     with session.if_interrupted(background_note([service])), StatusBoard(session, quiet=quiet) as board:
-        board.set(service.name, service.name, "submitted")
+        wait_type = service_wait_type((await client.cluster.get()).cluster)
+        wait = wait_type(client, service, rollback=rollback, now=session.now())
         show = TaskDisplay(board, monitor_s).show
-        progress = await RolloutWatcher(
-            board, client, service, monitor_s=monitor_s, show=show, rollback=rollback
-        ).wait()
+        progress = await RolloutWatcher(board, client, wait, show=show, rollback=rollback).wait()
     if progress.converged and not quiet:
         session.echo(converged_line(progress))
     print_next_step(session, progress)

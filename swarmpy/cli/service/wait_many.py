@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.output.board import StatusBoard
 from swarmpy.cli.rollout.group import RolloutGroup
+from swarmpy.cli.rollout.watcher import RolloutWatcher
 from swarmpy.cli.service.wait import background_note, print_next_step, print_warnings, wait_for_convergence
+from swarmpy.client.waiting import service_wait_type
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
@@ -28,10 +30,12 @@ async def wait_for_services(
     session: Session, client: Client, services: Sequence[Service], *, quiet: bool, rollback: bool = False
 ) -> None:
     """Wait until all services have converged, or one has failed, and print their warnings. See `RolloutGroup.wait`."""
+    wait_type = service_wait_type((await client.cluster.get()).cluster)
     with StatusBoard(session, quiet=quiet) as board:
-        rollouts = RolloutGroup(board, client, rollback=rollback)
+        rollouts = RolloutGroup(board, client)
         for service in services:
-            rollouts.add(service)
+            wait = wait_type(client, service, rollback=rollback, now=session.now())
+            rollouts.add(RolloutWatcher(board, client, wait, rollback=rollback))
         results = await rollouts.wait()
     for progress in results:
         print_next_step(session, progress)

@@ -52,6 +52,7 @@ class StackReview:
     user: str = ""
     refusals: list[StackDiagnostic] = field(default_factory=list)
     errors: list[StackDiagnostic] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
     def add(self, declared: Declaration, check: SpecCheck) -> None:
         lacks_image = isinstance(declared, StackService) and (
@@ -61,6 +62,7 @@ class StackReview:
         self.user = check.user or self.user
         self.refusals += locate(declared, check.refusals)
         self.errors += locate(declared, conflicts)
+        self.notes += check.notes
 
 
 async def admit_stack(

@@ -1,4 +1,4 @@
-"""The lines of a plan or a deploy that say how each service treats its data, a failed node and an update."""
+"""The table of a plan or a deploy that says how each service treats its data, a failed node and an update."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from swarmpy.cli.output.table import render
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.model import features
 from swarmpy.model.image_volumes import can_keep_volumes, unnamed_data_paths
@@ -14,16 +15,24 @@ from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import GROUP_LABEL
-from swarmpy.stack.behavior import ServiceBehavior, describe_service
+from swarmpy.stack.behavior import HEADINGS, ServiceBehavior, describe_service
 from swarmpy.stack.plan import DeployAction, DeployStep
 
 if TYPE_CHECKING:
     from swarmpy.cli.service.images import ServiceImageResolver
+    from swarmpy.cli.session import Session
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
     from swarmpy.model.cluster import Cluster
     from swarmpy.model.node import Node
     from swarmpy.model.spec import ServiceSpec
+
+
+def print_behaviors(session: Session, stack: str, behaviors: Sequence[ServiceBehavior]) -> None:
+    """Print the table on standard error, unless it has no rows."""
+    rows = sorted((name.removeprefix(f"{stack}_"), *cells) for name, *cells in behaviors)
+    if rows:
+        session.warn(render([HEADINGS, *rows]))
 
 
 class StackBehavior:
@@ -54,7 +63,7 @@ class StackBehavior:
         return list(self._describe(self._expected).values())
 
     async def changes(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
-        """Return the behavior of the services for which these steps change it. A new one counts if data concerns it."""
+        """Return the behavior of the services for which these steps change it. New ones count if any has data."""
         await self.predict(steps, existing)
         return self._changed(existing, self._expected)
 
@@ -89,8 +98,8 @@ class StackBehavior:
 
     def _changed(self, before: Sequence[Service], after: Sequence[Service]) -> list[ServiceBehavior]:
         old, new = self._describe(before), self._describe(after)
-        with_data = {one.name for one in after if self._has_data(one)}
-        return [one for name, one in new.items() if (one != old[name] if name in old else name in with_data)]
+        adds_data = any(self._has_data(service) for service in after if service.name in new.keys() - old.keys())
+        return [behavior for name, behavior in new.items() if (behavior != old[name] if name in old else adds_data)]
 
     def _has_data(self, service: Service) -> bool:
         spec = service.effective_spec

@@ -6,20 +6,20 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.admission import admit_stack
-from swarmpy.cli.stack.behavior import StackBehavior
+from swarmpy.cli.stack.behavior import StackBehavior, print_behaviors
 from swarmpy.cli.stack.checks import check_stack
-from swarmpy.cli.stack.client_deploy import ClientDeploy
 from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
+from swarmpy.cli.stack.databases import UnsavedDatabases
 from swarmpy.cli.stack.follower import DeployFollower
 from swarmpy.cli.stack.kept_images import KeptImages
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, unused_networks
-from swarmpy.cli.stack.ordering import DeployOrder
 from swarmpy.cli.stack.preparation import drop_disallowed_settings, keep_deployed_protection
 from swarmpy.cli.stack.report import DeployOutcome, conclude, repeat_unset_variables
 from swarmpy.cli.stack.state import fetch_stack_state, take_ticket
-from swarmpy.model import features
+from swarmpy.errors import SwarmError
 from swarmpy.model.deploy_run import DesiredService, StackObject
+from swarmpy.shipping.git import AUTHOR, SUBJECT, read_commit_field
 from swarmpy.stack.named_hosts import with_named_hosts
 from swarmpy.stack.order import all_dependencies
 from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
@@ -29,27 +29,13 @@ if TYPE_CHECKING:
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
     from swarmpy.model.cluster import Cluster
-    from swarmpy.model.deploys import StackDeploy
+    from swarmpy.model.deploys import DeployTicket, StackDeploy
     from swarmpy.model.service import Service
-    from swarmpy.stack.behavior import ServiceBehavior
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService
 
 
-def deploy_stack(board: StatusBoard, request: DeployRequest) -> None:
-    """Deploy a stack and, unless detached, wait for the result.
-
-    Raises:
-        SwarmError: it was refused, has failed or was rolled back. The message says what stays changed.
-    """
-    board.session.run(lambda client: run_deploy(board, client, request))
-
-
-async def run_deploy(board: StatusBoard, client: Client, request: DeployRequest) -> None:
-    await _StackDeploy(board, client, (await client.cluster.get()).cluster, request).run()
-
-
-class _StackDeploy:
+class DeployCommand:
     """One deploy. Nothing changes before `_prepare`, and no service before the deploy is submitted."""
 
     def __init__(self, board: StatusBoard, client: Client, cluster: Cluster, request: DeployRequest) -> None:
@@ -57,7 +43,7 @@ class _StackDeploy:
         self._cluster = cluster
         self._resolver = request.resolver_factory(client)
         self._behavior = StackBehavior(client, cluster, request, self._resolver)
-        self._is_run_by_leader = cluster.feature_level >= features.LEADER_DEPLOYS
+        self._databases = UnsavedDatabases(self._session, client, request.name)
         self._existing: Sequence[Service] = ()
         self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
@@ -65,23 +51,24 @@ class _StackDeploy:
 
     async def run(self) -> None:
         session, client, cluster = self._session, self._client, self._cluster
-        order = DeployOrder(client, self._request.ticket or await take_ticket(client, cluster))
+        ticket = self._request.ticket or await take_ticket(client, cluster)
         request = self._request = await check_stack(session, client, cluster, self._request, self._resolver)
         built = await request.images.provide(client, cluster, request.desired)
         if request.take_over is not None:
             await request.take_over(client)
-        self._board.activity = "submitting the changes"
-        begun = await order.begin(request, is_staged=self._is_run_by_leader)
+        self._board.activity = "looking up the images, and storing networks, secrets and configs"
         summary, warnings = "", list[str]()
         try:
-            if begun is not None and begun.run is not None:
-                outcome = await self._run_on_leader(order, begun, built)
-            else:
-                outcome = await self._run_here(order, built)
+            outcome = await self._carry_out(ticket, built)
             if not request.detach:
                 if not request.quiet:
-                    self._show(await self._behavior.corrections())
+                    print_behaviors(session, request.name, await self._behavior.corrections())
                 summary, warnings = await conclude(self._board, client, request.name, outcome, request.images.directory)
+                await self._databases.look_after()
+        except SwarmError:
+            self._board.close()
+            self._databases.print_warnings()
+            raise
         finally:
             self._board.close()
             if self._steps:
@@ -90,13 +77,19 @@ class _StackDeploy:
             self._board.note(summary)
         for warning in warnings:
             session.warn(warning)
+        self._databases.print_warnings()
 
-    async def _run_on_leader(self, order: DeployOrder, begun: StackDeploy, built: ConvertedStack) -> DeployOutcome:
+    async def _carry_out(self, ticket: DeployTicket | None, built: ConvertedStack) -> DeployOutcome:
+        assert ticket is not None, "managers that carry out deploys issue tickets"
         request, deploys = self._request, self._client.deploys
-        async with order.writing():
-            await self._prepare(built)
-            services, unused = await self._desired_services(), await self._unused_objects()
-        follower = DeployFollower(self._board, self._client, request.name, detach=request.detach, data=self._rotated)
+        begun = await self._begin(ticket, is_staged=True)
+        async with deploys.ending_on_error(begun):
+            with deploys.writing(begun):
+                await self._prepare(built)
+                services, unused = await self._desired_services(), await self._unused_objects()
+        follower = DeployFollower(
+            self._board, self._client, self._cluster, request.name, detach=request.detach, data=self._rotated
+        )
         return await follower.follow(
             lambda show: deploys.run(
                 request.name,
@@ -111,13 +104,23 @@ class _StackDeploy:
             )
         )
 
-    async def _run_here(self, order: DeployOrder, built: ConvertedStack) -> DeployOutcome:
-        deploy = ClientDeploy(self._board, self._client, self._cluster, self._request, self._resolver, order)
-        async with deploy.reporting_failure(self._rotated):
-            async with order.writing():
-                await self._prepare(built)
-                await deploy.submit(self._services, self._steps, self._existing)
-            return DeployOutcome() if self._request.detach else await deploy.wait()
+    async def _begin(self, ticket: DeployTicket, *, is_staged: bool) -> StackDeploy:
+        """Record the deploy before its first change. Raises OUT_OF_SEQUENCE if one that started later has begun."""
+        request, images, subject, author = self._request, self._request.images, "", ""
+        if images.source is not None:
+            where = (images.directory, images.source.commit, images.session.environ)
+            subject, author = await read_commit_field(*where, SUBJECT), await read_commit_field(*where, AUTHOR)
+        return await self._client.deploys.begin(
+            request.name,
+            ticket,
+            [service.spec.name for service in request.desired.services],
+            data=[declared.name for declared in request.data if declared.spec is not None],
+            is_partial=bool(request.whole),
+            source=images.source,
+            subject=subject,
+            author=author,
+            is_staged=is_staged,
+        )
 
     async def _prepare(self, built: ConvertedStack) -> None:
         """Create the networks, store the secrets and configs, and complete the services' specs."""
@@ -139,13 +142,17 @@ class _StackDeploy:
         self._rotated += (
             " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
         )
-        services = [with_payloads(one, payloads) for one in joined]
-        if (self._is_run_by_leader or not request.detach) and not request.whole:
-            services = with_named_hosts(services, {one.name for one in existing if one.has_safe_defaults})
+        services = self._with_dependencies([with_payloads(service, payloads) for service in joined], existing)
         self._services, self._existing = services, existing
         self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
+        await self._databases.look_before(self._steps)
         if not request.quiet:
-            self._show(await self._behavior.changes(self._steps, existing))
+            print_behaviors(session, request.name, await self._behavior.changes(self._steps, existing))
+
+    def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
+        """Make the services of a whole stack depend on those whose host names they mention."""
+        protected = {service.name for service in existing if service.has_safe_defaults}
+        return services if self._request.whole else with_named_hosts(services, protected)
 
     async def _desired_services(self) -> list[DesiredService]:
         whole = self._request.whole
@@ -173,7 +180,3 @@ class _StackDeploy:
         networks = unused_networks(await list_stack_networks(client, request.name), request.desired)
         names = [*(("network", network.name) for network in networks), *sorted(await unused_data(client, request))]
         return [StackObject(noun, name) for noun, name in names]
-
-    def _show(self, behaviors: Sequence[ServiceBehavior]) -> None:
-        for behavior in behaviors:
-            self._session.warn(str(behavior))

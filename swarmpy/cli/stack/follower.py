@@ -1,18 +1,22 @@
-"""Showing a deploy that the leader carries out. The managers decide its result; watchers only explain it."""
+"""Showing a deploy that the leader carries out. The managers decide its result; watchers only show its progress."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.cli.rollout.group import RolloutGroup
-from swarmpy.cli.stack.report import DeployOutcome, describe_sites
+from swarmpy.cli.rollout.group import print_converged
+from swarmpy.cli.rollout.status import unserved_ports_problem
+from swarmpy.cli.rollout.watcher import RolloutWatcher
+from swarmpy.cli.stack.failure import explain_failure
+from swarmpy.cli.stack.report import DeployOutcome
 from swarmpy.client import ServiceFilter
+from swarmpy.client.waiting import service_wait_type
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.deploy_report import describe_changes, describe_failure
+from swarmpy.model.deploy_report import group_changes
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DeployRun
 from swarmpy.model.deploys import DeployResult, StackDeploy, superseded_message
 from swarmpy.model.spec import STACK_LABEL
@@ -23,6 +27,7 @@ if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
+    from swarmpy.model.cluster import Cluster
 
 WATCHER_GRACE_S: Final = 15.0
 """How long the watchers get to print their last lines once the deploy has its result."""
@@ -62,17 +67,25 @@ class DeployFollower:
     """
 
     def __init__(
-        self, board: StatusBoard, client: Client, stack: str, *, detach: bool = False, data: Sequence[str] = ()
+        self,
+        board: StatusBoard,
+        client: Client,
+        cluster: Cluster,
+        stack: str,
+        *,
+        detach: bool = False,
+        data: Sequence[str] = (),
     ) -> None:
         self._board, self._session, self._client = board, board.session, client
         self._stack, self._detach, self._data = stack, detach, data
         self._deploy: StackDeploy | None = None
         self._run = DeployRun()
         self._group = asyncio.TaskGroup()
-        self._watchers: dict[str, asyncio.Task[None]] = {}
+        self._wait_type = service_wait_type(cluster)
+        self._waits: dict[str, asyncio.Task[None]] = {}
+        self._watchers: dict[str, RolloutWatcher] = {}
         self._results: dict[str, Progress] = {}
         self._failures: dict[str, SwarmError] = {}
-        self._unreachable: set[str] = set()
 
     async def follow(self, run: Callable[[Show], Awaitable[StackDeploy]]) -> DeployOutcome:
         """Show the deploy that `run` follows until it returns.
@@ -86,10 +99,10 @@ class DeployFollower:
                     deploy = await run(self._show)
                     return self._leave(deploy) if self._detach else await self._finish(deploy)
                 except SwarmError as error:
+                    self._cancel_waits()
                     raise await self._explained(error) from error
                 finally:
-                    for watcher in self._watchers.values():
-                        watcher.cancel()
+                    self._cancel_waits()
 
     def _show(self, deploy: StackDeploy) -> None:
         if self._deploy is None:
@@ -103,7 +116,8 @@ class DeployFollower:
                 self._show_event(event)
         for warning, names in warnings.items():
             self._session.warn(f"Warning: {join_words(names)}: {warning}" if all(names) else f"Warning: {warning}")
-        if self._run.waits_for and (_has_more_to_change(deploy) or not self._watchers):
+        self._board.activity = f"the deploy {self._run.waits_for or 'waits for the managers'}"
+        if self._run.waits_for and (_has_more_to_change(deploy) or not self._waits):
             self._board.set("", "deploy", self._run.waits_for)
         else:
             self._board.remove("")
@@ -122,30 +136,27 @@ class DeployFollower:
             self._board.event(_LINES[kind].format(name=name, id=event.service_id, note=event.note))
         if kind in _WATCHED:
             self._watch(name, is_changed=True)
-        elif kind in _FINAL_ROWS and (name not in self._run.failed or name not in self._watchers):
-            if (watcher := self._watchers.pop(name, None)) is not None:
-                watcher.cancel()
+        elif kind in _FINAL_ROWS:
+            if (wait := self._waits.pop(name, None)) is not None:
+                wait.cancel()
             self._board.set(name, name, _FINAL_ROWS[kind], is_done=True)
 
     def _watch(self, name: str, *, is_changed: bool) -> None:
-        if name not in self._watchers and not self._detach:
-            self._watchers[name] = self._group.create_task(self._run_watcher(name, is_changed=is_changed))
+        if name not in self._waits and not self._detach:
+            self._waits[name] = self._group.create_task(self._run_watcher(name, is_changed=is_changed))
 
     async def _run_watcher(self, name: str, *, is_changed: bool) -> None:
-        rollout = RolloutGroup(self._board, self._client)
         try:
-            rollout.add((await self._client.services.get(name)).service, is_changed=is_changed)
-            (self._results[name],) = await rollout.wait()
+            service = (await self._client.services.get(name)).service
+            wait = self._wait_type(self._client, service, now=self._session.now())
+            self._watchers[name] = RolloutWatcher(self._board, self._client, wait, is_changed=is_changed)
+            self._results[name] = await self._watchers[name].wait()
         except SwarmError as error:
             self._failures[name] = error
-        else:
-            self._unreachable.update(() if rollout.reachable else (name,))
 
-    async def _await_watchers(self, names: Collection[str]) -> None:
-        for name in names:
-            self._watch(name, is_changed=False)
-        if watchers := [self._watchers[name] for name in names if name in self._watchers]:
-            await asyncio.wait(watchers, timeout=None if self._run.awaited else WATCHER_GRACE_S)
+    def _cancel_waits(self) -> None:
+        for wait in self._waits.values():
+            wait.cancel()
 
     def _leave(self, deploy: StackDeploy) -> DeployOutcome:
         if deploy.is_active and _has_more_to_change(deploy):
@@ -153,8 +164,11 @@ class DeployFollower:
         return DeployOutcome()
 
     async def _finish(self, deploy: StackDeploy) -> DeployOutcome:
-        changed = set(self._watchers)
-        await self._await_watchers([*changed, *self._run.awaited])
+        changed = list(self._waits)
+        for name in self._run.awaited:
+            self._watch(name, is_changed=False)
+        if self._waits:
+            await asyncio.wait(self._waits.values(), timeout=None if self._run.awaited else WATCHER_GRACE_S)
         for name in self._run.awaited:
             if name in self._failures:
                 raise self._failures[name]
@@ -165,6 +179,8 @@ class DeployFollower:
                 f"the deploy {self._run.waits_for}: run `swarmpy service {action} {self._run.awaited[0]}`, and the "
                 "managers continue it"
             )
+        # Not earlier, since a service whose tasks have all started may still fail the deploy.
+        print_converged(self._board, (self._results[name] for name in changed if name in self._results))
         listed = await self._client.services.list(ServiceFilter(labels={STACK_LABEL: self._stack}))
         found = {one.service.name: one for one in listed}
         deployed = [found[entry.name] for entry in deploy.services if entry.name in found]
@@ -177,11 +193,12 @@ class DeployFollower:
                     f"running: see `swarmpy service ps {service.name}`"
                 )
         services = [one.service for one in deployed]
-        reachable = [service for service in services if service.name not in self._unreachable]
+        unserved = {name for name in self._results if unserved_ports_problem(self._watchers[name].state.rollout())}
+        reachable = [service for service in services if service.name not in unserved]
         return DeployOutcome([service for service in services if service.name in changed], reachable, results)
 
     async def _explained(self, error: SwarmError) -> SwarmError:
-        """Return the error of a deploy that has ended with the watchers' explanations and a report on its changes."""
+        """Return the error with what has become of the deploy."""
         deploy, run = self._deploy, self._run
         if deploy is None:
             return error
@@ -193,16 +210,12 @@ class DeployFollower:
             later = (one for one in await self._client.deploys.list(self._stack) if one.number > deploy.number)
             if (winner := next((one for one in later if one.overlaps(deploy)), None)) is not None:
                 return SwarmError(Code.OUT_OF_SEQUENCE, superseded_message(winner))
-        await self._await_watchers(run.failed)
-        explained = [self._failures[name].message for name in run.failed if name in self._failures]
-        is_refused = any(event.kind is DeployEventKind.REFUSED for event in run.events)
-        lines = [*explained, *([describe_failure(deploy)] if is_refused or not explained else ())]
-        discarded = (event.name for event in run.events if event.kind is DeployEventKind.DISCARDED)
-        lines += (f"{name} has since been removed, with its logs." for name in discarded if name in run.failed)
-        lines += await describe_sites(self._session, self._client, self._stack, run.failed if explained else ())
-        return SwarmError(
-            error.code, "\n".join((*lines, *describe_changes(self._stack, run, self._data))), retryable=False
-        )
+        for name in run.failed:
+            is_back = name in group_changes(run)["Rolled back"]
+            self._board.set(name, name, "failed, rolled back" if is_back else "failed", is_done=True)
+        logs = {name: watcher.first_log for name, watcher in self._watchers.items()}
+        message = await explain_failure(self._session, self._client, deploy, self._data, logs)
+        return SwarmError(error.code, message, retryable=False)
 
 
 def _has_more_to_change(deploy: StackDeploy) -> bool:

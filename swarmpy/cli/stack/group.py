@@ -122,7 +122,7 @@ def deploy(session: Session, /, **flags: Any) -> int:
     If you name services, only those are built and changed.
     """
     from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.stack.deploy import deploy_stack
+    from swarmpy.cli.stack.deploy_choice import deploy_stack
     from swarmpy.cli.stack.request import DeployOptions, read_request
 
     options = DeployOptions(**flags)
@@ -181,6 +181,7 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     --exit-code.
     """
     from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.cli.stack.behavior import print_behaviors
     from swarmpy.cli.stack.plan import plan_stack
     from swarmpy.cli.stack.request import DeployOptions, read_request
 
@@ -190,8 +191,7 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     if as_json:
         show_json(session, found.as_document())
     else:
-        for behavior in found.behaviors:
-            session.warn(str(behavior))
+        print_behaviors(session, flags["name"], found.behaviors)
         session.echo(found.as_text())
     return 0 if not found.changes else 1 if exit_code else 2
 

@@ -12,6 +12,7 @@ from swarmpy.cli.stack.changes import PlannedChange
 from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
+from swarmpy.cli.stack.databases import UnsavedDatabases
 from swarmpy.cli.stack.kept_images import KeptImages
 from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
 from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, keep_deployed_protection
@@ -87,6 +88,9 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
         steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=prune, tasks=tasks))
         for warning in await data_warnings(client, steps):
             session.warn(f"Warning: {warning}")
+        databases = UnsavedDatabases(session, client, name)
+        await databases.look_before(steps)
+        databases.print_warnings()
         behaviors.extend(await StackBehavior(client, cluster, checked, resolver).predict(steps, existing))
         return steps, networks, removed
 

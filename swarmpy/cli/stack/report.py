@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarmpy.cli.rollout.status import format_count, format_seconds
+from swarmpy.cli.rollout.status import format_seconds
 from swarmpy.cli.rollout.urls import find_urls, route_warnings
 from swarmpy.cli.service.wait import print_next_step, print_warnings
-from swarmpy.cli.stack.state import list_stack_services
-from swarmpy.client import TaskFilter
-from swarmpy.errors import SwarmError
 from swarmpy.shipping.git import SUBJECT, read_commit_field
 from swarmpy.stack.warning_format import join_words
 
@@ -63,24 +60,6 @@ async def _summarize(board: StatusBoard, client: Client, stack: str, outcome: De
     shown = [*urls[:_MAX_URLS], f"and {len(urls) - _MAX_URLS} more"] if len(urls) > _MAX_URLS else urls
     line = f"Deployed {what} in {format_seconds(board.elapsed_s)}"
     return f"{line}: {' '.join(shown)}" if shown else line
-
-
-async def describe_sites(session: Session, client: Client, stack: str, failed: Collection[str]) -> list[str]:
-    """Return whether the stack's other services with a URL are up after some have `failed`; nothing if unknown."""
-    lines = []
-    try:
-        others = [one for one in await list_stack_services(client, stack) if one.name not in failed]
-        for service in others:
-            urls = await find_urls(session, client, [service])
-            if not urls or "://" not in urls[0] or service.is_idle:
-                continue
-            tasks = await client.tasks.list(TaskFilter(service_ids=(service.id,)))
-            ready = sum(task.is_endpoint and not task.serves_no_port for task in tasks)
-            state = f"is up, with {format_count(ready, 'task')}" if ready else "is DOWN: no task is ready"
-            lines.append(f"{service.name} ({urls[0]}) {state}.")
-    except SwarmError:  # the deploy's own error is the one to report
-        return []
-    return lines
 
 
 def repeat_unset_variables(session: Session, request: DeployRequest) -> None:

@@ -66,6 +66,8 @@ async def review_request(
         review.errors += lookups.result()
     for warning in format_warnings(one for one in found if one.is_remark):
         session.warn(f"Warning: {warning}")
+    for note in () if review.errors or review.refusals else dict.fromkeys(review.notes):
+        session.warn(f"Note: {note}")
     return review
 
 

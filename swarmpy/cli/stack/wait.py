@@ -28,7 +28,8 @@ async def wait_for_deploy(board: StatusBoard, client: Client, name: str) -> None
         await client.deploys.follow(deploy)
         board.note(f"Deploy {deploy.number} of stack {name} has succeeded")
         return
-    outcome = await DeployFollower(board, client, name).follow(lambda show: client.deploys.follow(deploy, show=show))
+    follower = DeployFollower(board, client, (await client.cluster.get()).cluster, name)
+    outcome = await follower.follow(lambda show: client.deploys.follow(deploy, show=show))
     summary, warnings = await conclude(board, client, name, outcome, Path())
     board.close()
     if summary:

@@ -21,7 +21,6 @@ from swarmpy.stack.values import text
 _SCTP = "sctp"
 _MAX_COMPARED_PORTS = 16
 _HTTP = "http"
-_ANY_ADDRESS = "0.0.0.0"  # wildcard address in Compose files
 
 
 def parse_ports(
@@ -69,16 +68,9 @@ def check_port_conflicts(
 
 
 def _to_ipv4(port: PortSpec, node: YamlNode, path: str, diagnostics: StackDiagnostics) -> PortSpec:
-    """Map a port's IPv6 host address to IPv4: `::1` becomes 127.0.0.1, and any other means all addresses.
-
-    Also warn about a specific IPv4 address, which Docker would ignore.
-    """
+    """Map a port's IPv6 host address to IPv4: `::1` becomes 127.0.0.1, and any other means all addresses."""
     address = port.address.strip("[]")
     if ":" not in address or not is_ip_address(address):
-        if port.published and address not in ("", _ANY_ADDRESS) and is_ip_address(address):
-            diagnostics.warn(
-                node, path, f"is published only on {address}; Docker publishes stack ports on all addresses"
-            )
         return port
     taken = "127.0.0.1" if address == "::1" else ""
     diagnostics.warn(

@@ -25,7 +25,7 @@ from swarmpy.cli.stack.adoption.start import (
     choose_start,
 )
 from swarmpy.cli.stack.adoption.undo import AdoptionUndo
-from swarmpy.cli.stack.deploy import deploy_stack, run_deploy
+from swarmpy.cli.stack.deploy_choice import deploy_stack, run_deploy
 from swarmpy.cli.stack.shared_volumes import with_labels
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.errors import Code, SwarmError, precondition

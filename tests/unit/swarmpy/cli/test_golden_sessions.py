@@ -215,7 +215,7 @@ def test_session_matches_golden_file(
     path: Path, cluster: FakeCluster, manager: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(SESSIONS)
-    monkeypatch.setattr("swarmpy.client.waiting.COMPLETION_TIMEOUT_S", 0.0)  # the fake does not record completions
+    monkeypatch.setattr("swarmpy.legacy.waiting.COMPLETION_TIMEOUT_S", 0.0)  # the fake does not record completions
 
     def said(line: str) -> CommandResult:
         outcome = manager(line)

@@ -12,8 +12,9 @@ import pytest
 from swarmpy.client import Client
 from swarmpy.client.convergence import Convergence, Progress, state_word
 from swarmpy.client.results import Change
-from swarmpy.client.waiting import converge, tasks_gone
+from swarmpy.client.waiting import converge, service_wait_type, tasks_gone
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model import features
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
@@ -338,14 +339,14 @@ async def test_converge_outlasts_the_monitor_period_until_the_manager_ends_the_u
 
 
 async def test_converge_returns_if_the_manager_never_ends_the_update(client, cluster, monkeypatch):
-    monkeypatch.setattr("swarmpy.client.waiting.COMPLETION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("swarmpy.legacy.waiting.COMPLETION_TIMEOUT_S", 0.01)
     service = await start_update(client, cluster, UpdateState.UPDATING)
     progress = await converge(client, service, monitor_s=0.001, show=lambda progress: None)
     assert (progress.converged, progress.verified) == (True, False)
 
 
 async def test_converge_without_a_monitor_period_does_not_wait_for_the_manager(client, cluster, monkeypatch):
-    monkeypatch.setattr("swarmpy.client.waiting.COMPLETION_TIMEOUT_S", 3600.0)
+    monkeypatch.setattr("swarmpy.legacy.waiting.COMPLETION_TIMEOUT_S", 3600.0)
     service = await start_update(client, cluster, UpdateState.UPDATING)
     async with asyncio.timeout(10):
         assert (await converge(client, service, monitor_s=0.0, show=lambda progress: None)).converged
@@ -384,7 +385,7 @@ async def test_converge_times_out_without_progress(client: Client, cluster: Fake
 
 @pytest.mark.parametrize("is_removal", [False, True])
 async def test_a_wait_ends_after_two_failed_checks_for_a_leader(client, cluster, monkeypatch, is_removal):
-    monkeypatch.setattr("swarmpy.client.waiting.LEADER_CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr("swarmpy.client.service_wait.LEADER_CHECK_INTERVAL_S", 0.01)
     service = (await client.services.create(make_service().spec)).service
     outcomes = ["a short outage", "", "no leader", "still no leader"]
     group, name = (client.tasks, "snapshot") if is_removal else (client.services, "get")
@@ -442,3 +443,19 @@ def test_without_a_verdict_a_new_service_must_listen() -> None:
     deaf = make_task(1, host_ports=(HostPort(80, 20000),), closed_ports=(TargetPort(80),))
     progress = progress_of(make_service(spec=spec, created_at=NOW), deaf)
     assert (progress.converged, progress.held_up) == (False, "task 1: nothing listens on port 80/tcp")
+
+
+@pytest.mark.parametrize(("level", "is_judged_here"), [(features.ALL_VERDICTS - 1, True), (features.LEVEL, False)])
+async def test_only_older_managers_leave_the_judgment_to_the_client(client, cluster, level, is_judged_here):
+    cluster.put(msgspec.structs.replace(cluster.cluster, feature_level=level))
+    service = await start_update(client, cluster, UpdateState.UPDATING)
+    wait = service_wait_type(cluster.cluster)(client, service)
+
+    def judge_if_the_wait_outlasts_the_update(progress):
+        if wait.state.service.update_status.state is UpdateState.COMPLETED:
+            verdict = VersionVerdict(service.spec_version, VerdictState.GOOD, updated_at=service.updated_at)
+            cluster.put(msgspec.structs.replace(cluster.services[service.id], verdict=verdict))
+        return False
+
+    assert (await wait.follow(partial(complete, cluster), judge_if_the_wait_outlasts_the_update)).verified
+    assert (wait.state.service.verdict is None) is is_judged_here

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.masking import ValueMasker
+from swarmpy.model.masking import ValueMasker, is_plain_path
 from swarmpy.model.task import sanitize_text
 
 
@@ -53,3 +53,20 @@ def test_a_name_is_masked_only_as_a_whole_word_but_a_password_anywhere(env, text
 def test_no_value_remains(middle, before, after):
     value = f"xy{middle}yz"
     assert sanitize_text(value) not in ValueMasker([value]).mask(sanitize_text(before + value + after))
+
+
+@pytest.mark.parametrize(
+    ("entry", "is_plain"),
+    [
+        ("DATABASE=/data/wiki-2.db", True),
+        ("DATABASE_URL=sqlite:////data/db.sqlite3", True),
+        ("CONFIG=./Config/app_settings.yml", True),
+        ("PASSWORD=/data/wiki.db", False),
+        ("HOOK=/services/T0123ABC/x8Kq2LmN", False),
+        ("ADMIN_PATH=/admin-3f9a1c77", False),
+        ("DATABASE_URL=postgres://app:words@db/app", False),
+        ("GREETING=hello", False),
+    ],
+)
+def test_only_a_path_of_words_in_a_harmless_variable_is_plain(entry, is_plain):
+    assert is_plain_path(entry) is is_plain

@@ -87,14 +87,10 @@ def test_only_files_for_docker_swarm_are_compared_with_it(service: str, remark: 
             "network_mode: 'service:vpn'",
             "services.a.network_mode is ignored: services cannot share a network namespace",
         ),
-        ("deploy: {update_config: {monitor: 0s}}", "update_config.monitor is treated as 5s, as in Docker: use 1ms"),
+        ("deploy: {update_config: {monitor: 0s}}", "update_config.monitor is treated as 5s, as in Docker: remove it"),
         ("depends_on: [gone]", "services.a.depends_on ignores gone: there is no such service"),
         ("depends_on: [a]", "services.a.depends_on is ignored: dependency cycle between services: a"),
         ("ports: ['80:80/sctp']", "services.a.ports[0] is ignored: SCTP ports are not supported"),
-        (
-            "ports: ['10.0.0.5:80:80']",
-            "services.a.ports[0] is published only on 10.0.0.5; Docker publishes stack ports",
-        ),
         ("ports: ['[::1]:80:80']", "services.a.ports[0] is published on 127.0.0.1: swarmpy does not publish on IPv6"),
         ("devices: [fuse, /dev/a]", 'services.a.devices[0] is ignored: invalid device "fuse"'),
         (

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.rollout.notices import MAX_NOTICES, NoticeTracker
 from swarmpy.cli.rollout.status import describe_availability, describe_progress
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.model.endpoints import HostPort, ServicePort, TargetPort, Transport
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.service import Service
@@ -34,63 +34,85 @@ OLD = (task(1, 1), task(1, 2))
 
 
 def rollout(*tasks, service=UPDATE):
-    state = Convergence(service, now=0.0)
+    state = ProgressTracker(service, now=0.0)
     state.reset(service, tasks)
     return state.rollout()
 
 
-def timeline(snapshot, seconds=30):
+def timeline(snapshot, seconds=120):
     """Return the lines and the quoted task of the notices about an unchanging rollout, by second."""
     tracker = NoticeTracker()
     notices = ((second, notice) for second in range(seconds) for notice in tracker.update(snapshot, second))
     return [(second, *notice.lines, *([notice.quoted.id] if notice.quoted else [])) for second, notice in notices]
 
 
-def test_a_wrong_port_is_reported_early_and_once_with_what_happens_next():
-    assert timeline(rollout(*OLD, task(2, 1, **ELSEWHERE), task(2, 2, **ELSEWHERE))) == [
+def shown_from(snapshot):
+    """Return the second from which the service's row has a problem, and that problem."""
+    tracker = NoticeTracker()
+    for second in range(30):
+        tracker.update(snapshot, second)
+        if tracker.problem:
+            return second, tracker.problem
+    return None
+
+
+def test_a_wrong_port_is_in_the_row_early_and_is_printed_once_if_the_managers_do_not_end_the_update():
+    snapshot = rollout(*OLD, task(2, 1, **ELSEWHERE), task(2, 2, **ELSEWHERE))
+    assert shown_from(snapshot) == (3, "it listens on port 5000")
+    assert timeline(snapshot) == [
         (
-            3,
+            90,
             "web.1: it listens on port 5000",
-            "  The previous version is still serving. Unless this changes, the update fails in about 10 minutes. "
-            "To give up now, run `swarmpy service rollback web`.",
-        ),
-        (20, "web.1: not ready after 20 s", "2.1"),
+            "  The previous version is still serving.",
+            "  Unless this changes, the update fails within 8 minutes.",
+            "  To give up now, run `swarmpy service rollback web`.",
+            "2.1",
+        )
     ]
 
 
-def test_a_start_of_ordinary_length_gets_no_notice():
-    starting = rollout(*OLD, task(2, 1, **STARTING))
-    assert timeline(starting, 10) == []
-    assert timeline(starting, 11)[0][:2] == (10, "web.1: nothing listens on port 80 yet")
+@pytest.mark.parametrize("reason", ["nothing listens on port 80 yet", "GET /: status 502"])
+def test_a_start_of_ordinary_length_gets_no_notice(reason):
+    starting = rollout(*OLD, task(2, 1, ready=False, not_ready_reason=reason))
+    assert (shown_from(starting), timeline(starting, 90)) == ((10, reason), [])
+
+
+def test_a_task_that_cannot_start_is_reported_early():
+    pending = task(2, 1, state=TaskState.PENDING, ready=False, pending_reason="no suitable node")
+    assert timeline(rollout(*OLD, pending)) == [(3, "web.1: no suitable node")]
 
 
 def test_a_task_that_has_begun_to_listen_is_not_reported_as_slow():
     tracker = NoticeTracker()
-    reasons = ["nothing listens"] * 8 + ["listening, and in probation"] * 5
-    snapshots = (rollout(task(2, 1, **{**STARTING, "not_ready_reason": reason})) for reason in reasons)
-    assert not any(tracker.update(one, second) for second, one in enumerate(snapshots))
+    for second, reason in enumerate(["nothing listens"] * 8 + ["listening, and in probation"] * 5):
+        tracker.update(rollout(task(2, 1, **{**STARTING, "not_ready_reason": reason})), second)
+        assert not tracker.problem
 
 
 def test_a_task_that_passes_its_check_without_a_port_that_was_served_is_reported():
     loopback = task(2, 1, **CLOSED, status_reason=Reason.LISTENS_ELSEWHERE, message="it listens on 127.0.0.1:80")
-    ((second, problem, outlook),) = timeline(rollout(*OLD, loopback))
-    assert (second, "127.0.0.1:80" in problem, "the update fails in" in outlook) == (3, True, True)
+    ((_, problem, _, outlook, *_),) = timeline(rollout(*OLD, loopback))
+    assert ("127.0.0.1:80" in problem, "the update fails within" in outlook) == (True, True)
 
 
 def test_a_port_that_was_never_served_is_not_said_to_fail_the_update():
-    (_, _, outlook), *_ = timeline(rollout(task(1, 1, **CLOSED), task(2, 1, **ELSEWHERE)))
-    assert outlook == "  The previous version is not serving. To give up now, run `swarmpy service rollback web`."
+    ((_, _, *outlook, _),) = timeline(rollout(task(1, 1, **CLOSED), task(2, 1, **ELSEWHERE)))
+    assert outlook == [
+        "  The previous version is not serving.",
+        "  To give up now, run `swarmpy service rollback web`.",
+    ]
 
 
 def test_a_new_service_is_not_told_to_roll_back():
-    (_, _, outlook), *_ = timeline(rollout(task(1, 1, **ELSEWHERE), service=Service(id="s", spec=SPEC)))
+    ((_, _, outlook, _),) = timeline(rollout(task(1, 1, **ELSEWHERE), service=Service(id="s", spec=SPEC)))
     assert "rollback" not in outlook
 
 
 def test_crashes_are_counted_and_the_log_is_quoted_once():
     waiting = task(2, 1, state=TaskState.READY, ready=False, created_at=9)
     crashing = rollout(task(2, 1, **CRASHED), task(2, 1, **{**CRASHED, "id": "again"}), waiting)
-    assert timeline(crashing) == [(3, "web: crashed 2 times: exited with code 3", "again")]
+    assert shown_from(crashing) == (3, "exited with code 3")
+    assert timeline(crashing) == [(90, "web: crashed 2 times: exited with code 3", "again")]
     assert describe_progress(crashing, "ready") == "0/2 ready, crashed 2 times; restarting"
 
 
@@ -116,7 +138,7 @@ def test_a_new_service_that_may_be_a_one_off_gets_its_edit(state, condition, por
 
 def test_errors_that_always_differ_do_not_flood_the_output():
     tracker = NoticeTracker()
-    snapshots = (rollout(task(2, 1, **{**CRASHED, "error": f"at {second}"})) for second in range(100))
+    snapshots = (rollout(task(2, 1, **{**CRASHED, "error": f"at {second}"})) for second in range(200))
     assert 0 < sum(len(tracker.update(one, second)) for second, one in enumerate(snapshots)) <= MAX_NOTICES
 
 

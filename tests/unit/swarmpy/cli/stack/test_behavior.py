@@ -2,22 +2,42 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
+import re
+import shutil
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service.images import ServiceImageResolver
+from swarmpy.cli.service.images import ServiceImageResolver, with_image
+from swarmpy.cli.stack.images import StackImages
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.node import Capability, Node, NodeDescription
+from swarmpy.model.node import VOLUME_DRIVER_PREFIX, Capability, Node, NodeDescription
 from swarmpy.model.states import Defaults, NodeState
+from tests.support.builders import commit_all
 from tests.support.store import put
 
+ROOT = Path(__file__).parents[5]
+PROJECTS = sorted(
+    path.parent
+    for pattern in ("tests/testdata/apps/projects", "examples")
+    for path in ROOT.glob(f"{pattern}/*/compose.yaml")
+)
 DB = "image: 'postgres:17'"
 WEB = "image: me/web, ports: ['80:80']"
 STATIC = "volumes: ['static:/static']"
 NGINX = "image: nginx, volumes: ['static:/static:ro']"
 PREFER = "x-swarmpy: {volume_affinity: prefer}"
+ONLY_ONE = "x-swarmpy: {at_most_one: true}"
+ON_A = "placement: {constraints: [node.hostname==a]}"
+VOLUMES = {
+    "static": {},
+    "nfs": {"driver_opts": {"type": "nfs", "device": ":/export", "o": "addr=192.0.2.1"}},
+    "memory": {"driver_opts": {"type": "tmpfs", "device": "tmpfs"}},
+    "plugin": {"driver": "acme"},
+}
 
 
 @pytest.fixture(autouse=True)
@@ -30,17 +50,19 @@ async def two_nodes(project, monkeypatch):
     cluster = store.view().get(CLUSTERS, "c")
     await put(store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=Defaults.SAFE)))
     for name in "ab":
-        description = NodeDescription(hostname=name, capabilities=tuple(one.value for one in Capability))
+        capabilities = (*(capability.value for capability in Capability), f"{VOLUME_DRIVER_PREFIX}acme")
+        description = NodeDescription(hostname=name, capabilities=capabilities)
         await put(store, NODES, Node(id=name, state=NodeState.READY, description=description))
 
 
 def write(project, **services):
     lines = (f"  {name}: {{{keys}}}\n" for name, keys in services.items())
-    project.write(f"services:\n{''.join(lines)}volumes: {{static: }}\n")
+    project.write(f"services:\n{''.join(lines)}volumes: {VOLUMES}\n")
 
 
 def lines(done):
-    return [line for line in done.err.splitlines() if line.startswith("shop_")]
+    """Return the table's lines, with its heading."""
+    return [line for line in done.err.splitlines() if "   " in line]
 
 
 async def plan(project, **services):
@@ -50,55 +72,107 @@ async def plan(project, **services):
     return {one["Name"].removeprefix("shop_"): one for one in json.loads(done.out)["Services"]}
 
 
-async def test_plan_has_a_line_for_each_service(project):
+async def test_plan_has_a_row_for_each_service(project):
     write(project, db=DB, web=WEB)
     done = await project.run("stack plan --resolve-image never shop", status=2)
-    assert lines(done) == [
-        "shop_db: keeps /data (volumes); does not fail over (or set volume_affinity: prefer); an update is "
-        "stop-first and rolls back on failure unless its image is new (update_config), the image stays (pull_policy)",
-        "shop_web: keeps no data (volumes); fails over; an update is start-first and rolls back on failure "
-        "(update_config), the image follows its tag (pull_policy)",
+    assert done.err.splitlines() == [
+        "SERVICE   KEEPS     IF ITS NODE FAILS   UPDATES",
+        "db        /data     waits for it        with a short stop; the image stays until you ask",
+        "web       nothing   moves               without a stop",
     ]
-    assert "keeps" not in done.out
+    assert "KEEPS" not in done.out
 
 
 @pytest.mark.parametrize(
     ("keys", "part", "text"),
     [
-        ("image: unreachable", "Data", "keeps any VOLUME that the node finds (volumes)"),
-        (f"{DB}, x-swarmpy: {{volume_affinity: none}}", "Data", "/data is fresh in each task with volume_affinity"),
-        (f"{DB}, deploy: {{mode: replicated-job}}", "Data", "/data is fresh in each task of a job"),
-        (f"{DB}, deploy: {{replicas: 2, update_config: {{order: start-first}}}}", "Data", "(update_config.order)"),
-        ("image: x, volumes: ['./app.conf:/app']", "Data", "each task gets a fresh copy of /app"),
-        (f"{DB}, {PREFER}", "Failover", "fails over without its local data (or set volume_affinity: require)"),
-        (f"{DB}, deploy: {{mode: global}}", "Failover", "runs on each node"),
-        (f"{WEB}, deploy: {{placement: {{constraints: [node.hostname==a]}}}}", "Failover", "no other node"),
-        (f"{DB}, pull_policy: always", "Update", "the image follows its tag"),
-        (f"{WEB}, {STATIC}", "Update", "unless its image is new (update_config), the image follows its tag"),
+        ("image: unreachable", "Data", "any VOLUME of its image"),
+        (
+            "image: unreachable, x-swarmpy: {volume_affinity: none}",
+            "Data",
+            "nothing; loses writes to any VOLUME of its image",
+        ),
+        (f"{DB}, x-swarmpy: {{volume_affinity: none}}", "Data", "nothing; loses writes to /data"),
+        (f"{DB}, deploy: {{mode: replicated-job}}", "Data", "nothing; loses writes to /data"),
+        (
+            f"{DB}, deploy: {{replicas: 2, update_config: {{order: start-first}}}}",
+            "Data",
+            "nothing; loses writes to /data",
+        ),
+        ("image: x, volumes: ['./app.conf:/app']", "Data", "nothing; loses writes to /app"),
+        ("image: x, volumes: ['memory:/m']", "Data", "nothing; loses writes to /m"),
+        ("image: x, volumes: ['nfs:/n', 'plugin:/p']", "Data", "/n, /p"),
+        (f"{DB}, {PREFER}", "Failover", "moves without its local data"),
+        ("image: x, volumes: ['memory:/m']", "Failover", "moves"),
+        ("image: x, volumes: ['nfs:/n']", "Failover", "moves with its data"),
+        ("image: x, volumes: ['plugin:/p']", "Failover", "moves with what its plugin provides there"),
+        ("image: x, volumes: ['nfs:/n', 'static:/s']", "Failover", "waits for it"),
+        (f"{WEB}, {ONLY_ONE}", "Failover", "moves once the node is known to be off"),
+        (f"{WEB}, {ONLY_ONE}, volumes: ['nfs:/n']", "Failover", "moves with its data once the node is known to be off"),
+        (f"{DB}, {ONLY_ONE}", "Failover", "waits for it"),
+        ("image: x, deploy: {mode: replicated-job}", "Failover", "moves after 5 minutes"),
+        (f"{DB}, deploy: {{mode: global}}", "Failover", "still runs on the others"),
+        (f"{WEB}, deploy: {{{ON_A}}}", "Failover", "waits for it (no other node fits)"),
+        (f"{WEB}, deploy: {{mode: global, {ON_A}}}", "Failover", "waits for it (no other node fits)"),
+        (f"{DB}, pull_policy: always", "Update", "with a short stop"),
+        (f"{WEB}, {ONLY_ONE}", "Update", "with a short stop"),
+        ("image: x, deploy: {mode: global}", "Update", "with a short stop on each node"),
+        ("image: x, deploy: {replicas: 2}", "Update", "with a short stop of each replica"),
+        ("image: x, deploy: {replicas: 2, update_config: {parallelism: 0}}", "Update", "with a short stop"),
+        ("image: x, deploy: {mode: replicated-job}", "Update", "with a new run"),
+        (
+            f"{WEB}, deploy: {{update_config: {{failure_action: pause}}}}",
+            "Update",
+            "without a stop; pauses on a failure",
+        ),
     ],
 )
-async def test_part_of_a_line(project, keys, part, text):
+async def test_cell(project, keys, part, text):
     project.write("debug = no", "app.conf")
-    assert text in (await plan(project, a=keys))["a"][part]
+    assert (await plan(project, a=keys))["a"][part] == text
 
 
 async def test_replicas_that_share_a_volume_do_not_fail_over(project):
     web = f"{WEB}, {STATIC}, deploy: {{replicas: 5}}"
-    write(project, web=web, nginx=NGINX)
-    shown = "\n".join(lines(await project.deploy()))
-    assert "does not fail over, since it shares shop_static (or set volume_affinity: prefer);" in shown
-    assert "does not fail over, since it shares shop_static (or set volume_affinity: prefer on shop_web);" in shown
+    found = await plan(project, web=web, nginx=NGINX)
+    assert [row["Failover"] for row in found.values()] == ["waits for it (shares shop_static)"] * 2
     found = await plan(project, web=f"{web}, {PREFER}", nginx=NGINX)
-    assert all(one["Failover"].startswith("fails over without its local data") for one in found.values())
+    assert [row["Failover"] for row in found.values()] == ["moves without its local data"] * 2
 
 
-async def test_deploy_prints_only_new_services_with_data_and_changed_answers(project):
+async def test_deploy_prints_changed_rows_and_new_services_if_any_has_data(project):
     async def names(flags="", **services):
         write(project, **services)
-        return [line.partition(":")[0] for line in lines(await project.deploy(f"{flags} shop"))]
+        return [line.split()[0] for line in lines(await project.deploy(f"{flags} shop"))[1:]]
 
+    assert await names(cache="image: x") == []
     db = f"{DB}, volumes: ['static:/data']"
-    assert await names(db=db, web=WEB) == ["shop_db"]
+    assert await names(db=db, web=WEB) == ["db", "web"]
     assert await names(db=f"{db}, environment: [A=1]", web=WEB.replace("me/web", "me/web:2")) == []
-    assert await names(db=db, web=f"{WEB}, volumes: [/uploads]") == ["shop_web"]
+    assert await names(db=db, web=f"{WEB}, volumes: [/uploads]") == ["web"]
     assert await names("-q", db=f"{db}, {PREFER}", web=WEB) == []
+
+
+@pytest.mark.parametrize("source", PROJECTS, ids=lambda path: path.name)
+async def test_a_first_deploy_has_no_needless_warning_and_no_long_line(project, source, monkeypatch):
+    async def provide(self, client, cluster, desired):
+        """Stand in for the builds."""
+        images = {short: f"acme/{short}" for image in desired.images for short in image.services}
+        services = [
+            dataclasses.replace(service, spec=with_image(service.spec, images[service.short]))
+            if service.short in images
+            else service
+            for service in desired.services
+        ]
+        return dataclasses.replace(desired, services=services)
+
+    monkeypatch.setattr(StackImages, "provide", provide)
+    shutil.copytree(source, project.directory, dirs_exist_ok=True)
+    project.write(re.sub("x-command: .*", "environment: SITE", (source / "compose.yaml").read_text()))
+    project.shell.environ |= {"SITE": "shop.example.com", "PWD": str(project.directory)}
+    commit_all(project.directory)
+    done = await project.run("stack deploy -d --build --resolve-image never shop")
+    messages = [line for line in (done.out + done.err).splitlines() if line not in lines(done)]
+    assert [line for line in messages if len(line) > 160] == []
+    # The examples ask for a backup target and a certificate, which this swarm's admin has yet to set up.
+    assert [line for line in messages if line.startswith("Warning") and "have an admin run" not in line] == []

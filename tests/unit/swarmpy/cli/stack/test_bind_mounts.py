@@ -189,9 +189,10 @@ async def test_all_problems_are_reported_with_their_edits_before_any_change(shop
     heading, *lines = (await shop.run(DEPLOY.replace(" -d", ""), status=1)).splitlines()
     assert "has 6 errors" in heading
     assert lines[0] == (
-        "  compose.yaml:5: services.web.volumes[0]: ./pgdata is on no node, and does not exist on this machine either. "
-        "To keep data there, write `- pgdata2:/var/lib/pg` and add `pgdata2:` to the top-level `volumes:`. "
-        "To send files, create them and add `:ro`. If Compose has this data on a node, change nothing, and add --adopt"
+        "  compose.yaml:5: services.web.volumes[0]: ./pgdata is on no node, and does not exist on this machine either.\n"
+        "    To keep data there, write `- pgdata2:/var/lib/pg` and add `pgdata2:` to the top-level `volumes:`.\n"
+        "    To send files, create them and add `:ro`.\n"
+        "    If Compose has this data on a node, change nothing, and add --adopt"
     )
     edits = ("`- ./uploads:/uploads:ro`", "use /var/lib/acme-json/acme.json", "correct the path", "`- ./.aws:/b:ro`")
     for line, edit in zip(lines[1:], (*edits, "`- uploads:/www:ro`"), strict=True):
@@ -320,7 +321,7 @@ async def test_lesser_roles_can_neither_read_nor_guess_the_files(shop):
     assert (await expect_error(operator.secrets.find_payload(seen, b"guess"))).code is Code.PERMISSION_DENIED
     await put(shop.api.store, SERVICE_VERSIONS, ServiceVersion("s.1", "s", 1, "shop_web", shop.service().spec.task))
     quote = partial(masked_lines, shop.api.store.view(), Task("t", "s", 1, 1), ["bad hunter22"])
-    assert (quote(), quote(with_files=False)) == (("bad <hidden>",), ("bad hunter22",))
+    assert (quote(), quote(for_log_reader=True)) == (("bad <hidden>",), ("bad hunter22",))
 
 
 async def test_a_secret_of_another_stack_is_not_overwritten(shop):

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.rollout import group
-from swarmpy.cli.stack import dependencies
+from swarmpy.legacy import dependencies, rollouts
 from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
 from swarmpy.model.service import UpdateStatus, VersionOrigin
 from swarmpy.model.states import UpdateState
@@ -22,7 +22,7 @@ HOOK = {"x-swarmpy": {"before_update": {"command": "migrate"}}}
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch):
     monkeypatch.setattr(group, "FAILURE_GRACE_S", 0.0)
-    monkeypatch.setattr(group, "WATCH_OTHERS_AFTER_S", 0.0)
+    monkeypatch.setattr(rollouts, "WATCH_OTHERS_AFTER_S", 0.0)
 
 
 def succeeds(cluster, service):

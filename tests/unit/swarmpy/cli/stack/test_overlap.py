@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.stack import request
-from swarmpy.cli.stack.dependencies import DependencyWaiter
 from swarmpy.cli.stack.images import StackImages
 from swarmpy.cli.stack.secret_commands import run_secret_commands
+from swarmpy.legacy.dependencies import DependencyWaiter
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS
 from tests.support.store import put
 

@@ -43,7 +43,7 @@ def test_a_failed_job_runs_again_and_a_completed_one_does_not(manager, cluster):
 
 @pytest.mark.parametrize(("state", "status"), [(TaskState.FAILED, 2), (TaskState.COMPLETE, 0)])
 def test_slot_that_stopped_restarting_is_retried(manager, cluster, monkeypatch, state, status):
-    monkeypatch.setattr("swarmpy.client.early_exits.MIN_UPTIME_S", 0.0)
+    monkeypatch.setattr("swarmpy.legacy.convergence.MIN_UPTIME_S", 0.0)
     deployed(manager, cluster, f"{{image: x, deploy: {{{FAST}, restart_policy: {{condition: none}}}}}}")
     (task,) = cluster.tasks.values()
     cluster.stop_task(task, "", state=state)

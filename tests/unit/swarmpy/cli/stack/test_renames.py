@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.stack import steps
 from swarmpy.errors import SwarmError
+from swarmpy.legacy import steps
 from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.model.mounts import writable_mounts
@@ -201,24 +201,24 @@ async def test_a_renamed_service_must_keep_its_volume(project, old, new):
 
 async def test_a_renamed_stack_is_told_where_its_data_is(project):
     await deploy_with_data(project)
-    warning = "only if you have renamed a stack, its data is in shop_data: "
-    assert warning in (await project.run("stack plan --resolve-image never store", status=2)).err
+    note = "Note: volume store_data is new. If you renamed a stack, set its `name` to shop_data to keep the data"
+    assert note in (await project.run("stack plan --resolve-image never store", status=2)).err
     write(project, db="image: unrelated, volumes: [data:/d]")
-    assert "Warning" not in (await project.run("stack plan --resolve-image never blog", status=2)).err
+    assert (await project.run("stack plan --resolve-image never blog", status=2)).err.startswith("SERVICE")
     write(project, "data: {name: shop_data}", db=DB)
     assert "run `swarmpy stack rm shop` first" in await refusal(project, "store")
     await project.run("stack rm shop")
     write(project, db=DB)
-    assert warning in (await project.run("stack plan --resolve-image never store", status=2)).err
+    assert note in (await project.run("stack plan --resolve-image never store", status=2)).err
     write(project, "data: {name: shop_data}", db=DB)
-    assert "starts empty" not in (await project.deploy("store")).err
+    assert "renamed" not in (await project.deploy("store")).err
 
 
 async def test_an_unrelated_stack_is_not_told_to_remove_another(project):
     await deploy_with_data(project)
     assert "remove" not in (await project.run("stack plan --resolve-image never staging", status=2)).err
     write(project, db=f"{DB}, environment: [POSTGRES_DB=blog]")
-    assert "Warning" not in (await project.run("stack plan --resolve-image never blog", status=2)).err
+    assert (await project.run("stack plan --resolve-image never blog", status=2)).err.startswith("SERVICE")
 
 
 async def test_a_deployer_learns_only_of_stacks_that_it_may_see(project):
@@ -229,7 +229,7 @@ async def test_a_deployer_learns_only_of_stacks_that_it_may_see(project):
     await project.run("stack rm store")
     for stacks, count in ((("shop", "store"), 1), (("store",), 0)):
         client = await project.api.user(grant("deployer", *stacks))
-        assert sum("shop_data" in one for one in (await client.services.check(spec)).warnings) == count
+        assert sum("shop_data" in one for one in (await client.services.check(spec)).notes) == count
 
 
 async def test_clients_without_a_dry_run_are_refused_too(project):

@@ -3,30 +3,30 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.cli.rollout.group import RolloutGroup
 from swarmpy.cli.stack.data import remove_data, unused_data
-from swarmpy.cli.stack.dependencies import DependencyWaiter
+from swarmpy.cli.stack.deploy import DeployCommand
+from swarmpy.cli.stack.failure import describe_sites
 from swarmpy.cli.stack.networks import list_stack_networks, remove_networks, unused_networks
-from swarmpy.cli.stack.report import DeployOutcome, describe_sites
+from swarmpy.cli.stack.report import DeployOutcome
 from swarmpy.cli.stack.state import list_stack_services
-from swarmpy.cli.stack.steps import StepRunner
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.legacy.dependencies import DependencyWaiter
+from swarmpy.legacy.failure_report import failure_report
+from swarmpy.legacy.ordering import DeployOrder
+from swarmpy.legacy.rollouts import DeployRollouts
+from swarmpy.legacy.steps import StepRunner
 from swarmpy.model.update_defaults import has_new_image_for_data
-from swarmpy.stack.failure_report import failure_report
 from swarmpy.stack.plan import DeployAction, DeployStep
 
 if TYPE_CHECKING:
-    from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
-    from swarmpy.cli.stack.ordering import DeployOrder
-    from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
-    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.deploys import DeployTicket
     from swarmpy.model.service import Service
+    from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService
 
 _INTERRUPTED_MESSAGE: Final = (
@@ -34,36 +34,39 @@ _INTERRUPTED_MESSAGE: Final = (
 )
 
 
-class ClientDeploy:
+class ClientDeploy(DeployCommand):
     """Submits the services one by one. It stops at a failure, and undoes nothing."""
 
-    def __init__(
-        self,
-        board: StatusBoard,
-        client: Client,
-        cluster: Cluster,
-        request: DeployRequest,
-        resolver: ServiceImageResolver,
-        order: DeployOrder,
-    ) -> None:
-        self._board, self._session, self._client = board, board.session, client
-        self._request, self._order = request, order
-        self._steps: Sequence[DeployStep] = ()
+    async def _carry_out(self, ticket: DeployTicket | None, built: ConvertedStack) -> DeployOutcome:
+        board, client = self._board, self._client
+        self._order = DeployOrder(client, None if ticket is None else await self._begin(ticket, is_staged=False))
         self._sent: list[DeployStep] = []
-        self._rollouts = RolloutGroup(board, client)
-        self._runner = StepRunner(board, client, cluster, resolver, self._rollouts, self._sent)
+        self._rollouts = DeployRollouts(board, client)
+        self._runner = StepRunner(board, client, self._cluster, self._resolver, self._rollouts, self._sent)
+        try:
+            async with self._order.writing():
+                await self._prepare(built)
+                await self._submit(self._services, self._steps, self._existing)
+            return DeployOutcome() if self._request.detach else await self._wait()
+        except SwarmError as error:
+            raise await self._with_report(error, self._rotated) from error
 
-    async def submit(
+    def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
+        return services if self._request.detach else super()._with_dependencies(services, existing)
+
+    async def _submit(
         self, services: Sequence[StackService], steps: Sequence[DeployStep], existing: Sequence[Service]
     ) -> None:
-        session, client, request, self._steps = self._session, self._client, self._request, steps
+        session, client, request = self._session, self._client, self._request
+        self._board.activity = "submitting the changes"
         if not request.no_backup:
             await back_up_before_update(session, client, steps, existing)
         declared, flush = request.whole or services, self._runner.flush_warnings
         waiter = DependencyWaiter(self._board, self._rollouts, declared, steps, flush, detach=request.detach)
-        awaited = waiter.awaited_by({one.spec.name for one in services})
-        for service in (one for one in existing if one.name in awaited):
-            self._runner.add_dependency(service)
+        awaited = waiter.awaited_by({service.spec.name for service in services})
+        for service in existing:
+            if service.name in awaited:
+                self._runner.add_dependency(service)
         with session.if_interrupted(_INTERRUPTED_MESSAGE.format(request.name)):
             await self._runner.run(services, steps, waiter)
         if request.prune:
@@ -71,22 +74,15 @@ class ClientDeploy:
             await remove_networks(session, client, networks)
             await remove_data(session, client, await unused_data(client, request))
 
-    async def wait(self) -> DeployOutcome:
+    async def _wait(self) -> DeployOutcome:
         with self._session.if_interrupted(_INTERRUPTED_MESSAGE.format(self._request.name)):
             results = await self._rollouts.wait()
         if (later := await self._order.find_later()) is not None and later.has_won:
             raise later.error
         return DeployOutcome(self._runner.changed, self._rollouts.reachable, results)
 
-    @contextlib.asynccontextmanager
-    async def reporting_failure(self, rotated: Sequence[str]) -> AsyncIterator[None]:
-        """Add to the block's error what the deploy has changed, and how to undo it."""
-        try:
-            yield
-        except SwarmError as error:
-            raise await self._with_report(error, rotated) from error
-
     async def _with_report(self, error: SwarmError, rotated: Sequence[str]) -> SwarmError:
+        """Return an error with what the deploy has changed, and how to undo it."""
         name = self._request.name
         later, undone = None, list[str]()
         if not error.retryable:

@@ -18,10 +18,10 @@ from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.rollout.group import RolloutGroup
     from swarmpy.cli.service.images import ServiceImageResolver
-    from swarmpy.cli.stack.dependencies import DependencyWaiter
     from swarmpy.client import Client
+    from swarmpy.legacy.dependencies import DependencyWaiter
+    from swarmpy.legacy.rollouts import DeployRollouts
     from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import Service, SourceRevision
     from swarmpy.model.spec import ServiceSpec
@@ -44,7 +44,7 @@ class StepRunner:
         client: Client,
         cluster: Cluster,
         resolver: ServiceImageResolver,
-        rollouts: RolloutGroup,
+        rollouts: DeployRollouts,
         sent: list[DeployStep],
     ) -> None:
         self._board, self._client, self._cluster = board, client, cluster
@@ -62,7 +62,7 @@ class StepRunner:
     def add_dependency(self, service: Service) -> None:
         """Add a service that the deploy leaves alone, but may have to wait for."""
         self._submitted[service.name] = service
-        self._rollouts.add(service, is_changed=False)
+        self._rollouts.add_service(service, is_changed=False)
 
     async def run(
         self, services: Sequence[StackService], steps: Iterable[DeployStep], waiter: DependencyWaiter
@@ -115,7 +115,7 @@ class StepRunner:
             self._board.set(step.name, step.name, "removed", is_done=True)
         elif step.action is not DeployAction.FREE_PORTS:
             is_changed = step.action is not DeployAction.KEEP
-            self._rollouts.add(service, is_changed=is_changed, min_monitor_s=_min_monitor_s(step))
+            self._rollouts.add_service(service, is_changed=is_changed, min_monitor_s=_min_monitor_s(step))
 
     async def _wait_until_stopped(self, removed: Service) -> None:
         """Wait for a removed service's tasks. The scheduler alone would not, for example with a file server."""

@@ -7,11 +7,9 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.deploys import DeployResult, DeployTicket, StackDeploy, superseded_message
-from swarmpy.shipping.git import AUTHOR, SUBJECT, read_commit_field
+from swarmpy.model.deploys import DeployResult, StackDeploy, superseded_message
 
 if TYPE_CHECKING:
-    from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
 
 
@@ -27,36 +25,10 @@ class LaterDeploy(NamedTuple):
 
 
 class DeployOrder:
-    """Has the managers order and record one deploy. While a manager runs an older release, it does nothing."""
+    """Has the managers order and record one deploy. `deploy` is None below feature level 9, where they cannot."""
 
-    def __init__(self, client: Client, ticket: DeployTicket | None) -> None:
-        self._client, self._ticket = client, ticket
-        self._deploy: StackDeploy | None = None
-
-    async def begin(self, request: DeployRequest, *, is_staged: bool) -> StackDeploy | None:
-        """Record the deploy before its first change.
-
-        Raises:
-            SwarmError: OUT_OF_SEQUENCE if a deploy that started later has begun.
-        """
-        if self._ticket is None:
-            return None
-        images, subject, author = request.images, "", ""
-        if images.source is not None:
-            where = (images.directory, images.source.commit, images.session.environ)
-            subject, author = await read_commit_field(*where, SUBJECT), await read_commit_field(*where, AUTHOR)
-        self._deploy = await self._client.deploys.begin(
-            request.name,
-            self._ticket,
-            [one.spec.name for one in request.desired.services],
-            data=[one.name for one in request.data if one.spec is not None],
-            is_partial=bool(request.whole),
-            source=images.source,
-            subject=subject,
-            author=author,
-            is_staged=is_staged,
-        )
-        return self._deploy
+    def __init__(self, client: Client, deploy: StackDeploy | None) -> None:
+        self._client, self._deploy = client, deploy
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[None]:
@@ -68,8 +40,7 @@ class DeployOrder:
         async with deploys.ending_on_error(self._deploy):
             with deploys.writing(self._deploy):
                 yield
-        if self._deploy.run is None:
-            await deploys.end(self._deploy)
+        await deploys.end(self._deploy)
 
     async def find_later(self) -> LaterDeploy | None:
         """Return the deploy that has superseded this one, or else the latest that has begun since."""

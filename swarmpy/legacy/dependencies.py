@@ -16,8 +16,9 @@ from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.rollout.group import Condition, RolloutGroup
     from swarmpy.client.progress import Progress
+    from swarmpy.client.service_wait import Condition
+    from swarmpy.legacy.rollouts import DeployRollouts
     from swarmpy.model.service import Service
     from swarmpy.stack.order import StackService
 
@@ -36,7 +37,7 @@ class DependencyWaiter:
     def __init__(
         self,
         board: StatusBoard,
-        rollouts: RolloutGroup,
+        rollouts: DeployRollouts,
         services: Sequence[StackService],
         steps: Sequence[DeployStep],
         before_wait: Callable[[], None],

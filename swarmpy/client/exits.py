@@ -1,0 +1,57 @@
+"""The tasks that end by themselves while a client waits for their service, for its messages. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from swarmpy.model.place import SlotId
+from swarmpy.model.run_once import restart_policy
+from swarmpy.model.service import Service
+from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.task import Task
+
+EARLY_S: Final = 60.0
+"""A task that ran for longer has not failed to start. An exit from longer before the wait is not counted."""
+
+
+class ExitHistory:
+    """Counts a version's crashes, rejections and unexpected exits. `now` is the Unix time at the start of the wait."""
+
+    def __init__(self, now: float) -> None:
+        self._since = now - EARLY_S
+        self._seen: set[str] = set()
+        self._latest: dict[SlotId, Task] = {}
+        self._has_snapshot = False
+        self.count = 0
+
+    def add_snapshot(self, service: Service, tasks: Iterable[Task]) -> None:
+        """Add a list of all tasks. The first one also has the service's history, of which only the end counts."""
+        for task in sorted(tasks, key=lambda task: task.created_at):
+            if not self._has_snapshot and task.state > TaskState.RUNNING and task.status_at < self._since:
+                self._seen.add(task.id)
+            self.add(service, task)
+        self._has_snapshot = True
+
+    def add(self, service: Service, task: Task) -> None:
+        if task.id not in self._seen and has_exited_unexpectedly(service, task):
+            self._seen.add(task.id)
+            self._latest[task.place] = task
+            self.count += 1
+
+    @property
+    def latest(self) -> tuple[Task, ...]:
+        """The last such task of each slot, the most recent one last."""
+        return tuple(sorted(self._latest.values(), key=lambda task: task.status_at))
+
+    def latest_of(self, place: SlotId) -> Task | None:
+        return self._latest.get(place)
+
+
+def has_exited_unexpectedly(service: Service, task: Task) -> bool:
+    """Return whether a task has ended without being told to, other than by finishing its work or for its node."""
+    if task.desired_reason or task.desired_state is TaskState.REMOVE or task.has_program_fault:
+        return False
+    if task.state is TaskState.COMPLETE:
+        return restart_policy(service, task).condition is RestartCondition.ANY
+    return task.state in (TaskState.FAILED, TaskState.REJECTED)

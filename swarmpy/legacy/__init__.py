@@ -1,0 +1,9 @@
+"""What the client does itself for managers of releases 0.1.0 to 0.6.0. Frozen: fix its bugs, and add nothing.
+
+    feature level   the managers                               so this package
+    below 11        store no verdict for some or all services  judges those (`convergence.py`, `waiting.py`)
+    below 10        do not carry out deploys                   also makes a deploy's changes (`deploy.py`)
+
+It cannot be removed, since a swarm must be able to deploy before its upgrade is finalized. Its classes extend those of
+the client and the CLI. `service_wait_type` and `run_deploy` choose them, and no command loads them for a current swarm.
+"""
