@@ -188,6 +188,7 @@ class ProgressTracker:
         """Return the service's progress. For a job, it is that of the run that this mutation started."""
         if self._service.spec.mode.kind.is_job and not self._removed:
             progress = run_progress(self._service, self._run, self._tasks.values(), self._nodes.values())
+            progress = replace(progress, failure=progress.failure or self._verdict_message())
             return replace(progress, note=note, held_up=note) if (note := self._node_wait()) else progress
         tasks_by_slot, wanted = self._group_by_slot()
         shown = [

@@ -51,11 +51,12 @@ async def test_a_good_deploy_ends_with_its_url_and_a_failed_one_gives_its_cause_
         assert (status, progress, err) == (0, ["Creating service shop_web", "shop_web: converged"], [])
         assert re.fullmatch(r"Deployed shop in [\d.]+ s: http://\S+:8080", summary)
 
-        status, out, (cause, heading, *log, serving, next_step) = await deploy("/no/such/file.db")
+        status, out, (*error, first, second, serving, next_step) = await deploy("/no/such/file.db")
         assert (status, "shop_web: converged" in out) == (1, False)
-        assert cause.startswith("Error: the deploy of stack shop was rolled back: ") and "exited with code 1" in cause
-        assert heading.startswith("Last lines of shop_web.1 ")
-        assert sorted(log) == ["  | cannot open /no/such/file.db with <hidden>", "  | starting"]
+        assert error[0].startswith("Error: the deploy of stack shop was rolled back: shop_web: task 1: exited")
+        assert (error[-1].startswith("Last lines of shop_web.1 "), str(error).count("exited with code 1")) == (True, 1)
+        assert max(map(len, error)) <= 160
+        assert sorted((first, second)) == ["  | cannot open /no/such/file.db with <hidden>", "  | starting"]
         assert re.fullmatch(r"shop_web \(\S+\) is up: the previous version \(1\) serves with 1 of 1 task\.", serving)
         assert next_step.startswith("Fix the cause and deploy again")
 

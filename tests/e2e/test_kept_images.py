@@ -57,7 +57,7 @@ async def test_database_changes_its_image_only_when_asked(registry: ScriptedRegi
         second, version, _ = await deploy(2)
         assert (second != first, version) == (True, "1")
         task, _, notes = await deploy(2)
-        assert task == second and "a newer db:latest exists" in notes and "s_db: keeps" not in notes
+        assert task == second and "a newer db:latest exists" in notes and "KEEPS" not in notes
 
         await node.cli("stack", "rm", "s")
         _, version, notes = await deploy(2)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from swarmpy.aio.cancellation import race
 from swarmpy.cli.rollout.failure import describe_serving, find_culprit, next_step, quote_task, recall_cause
 from swarmpy.cli.rollout.notices import NoticeTracker
-from swarmpy.cli.rollout.status import describe_progress, format_seconds, unserved_ports_problem
+from swarmpy.cli.rollout.status import describe_progress, format_seconds, one_off_hint, unserved_ports_problem
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.hook import HookState
 from swarmpy.model.release_progress import is_update_open
@@ -134,7 +134,7 @@ class RolloutWatcher:
             lines.append(await describe_serving(self._board.session, self._client, rollout))
         verdict = rollout.service.current_verdict
         has_next_step = verdict is not None and verdict.message and rollout.progress.failure.endswith(verdict.message)
-        return lines if has_next_step else [*lines, next_step(rollout)]
+        return [*lines, *([] if has_next_step else [next_step(rollout)]), *one_off_hint(rollout)]
 
     async def _wait_for_rollback(self) -> list[str]:
         """Wait for the automatic rollback, and return a line on its failure, if any."""

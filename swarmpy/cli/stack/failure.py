@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from swarmpy.model.deploys import StackDeploy
     from swarmpy.model.service import Service
 
+_MAX_LINE_LENGTH: Final = 150
+
 
 async def explain_failure(
     session: Session, client: Client, deploy: StackDeploy, data: Sequence[str], saved_logs: Mapping[str, Sequence[str]]
@@ -40,7 +43,7 @@ async def explain_failure(
     with suppress(SwarmError):  # the deploy's own error is the one to report
         services = {service.name: service for service in await list_stack_services(client, deploy.stack)}
         rollouts = [await _fetch_rollout(client, deploy, services[name]) for name in failed if name in services]
-    lines = [describe_failure(deploy)]
+    lines = describe_failure(deploy).splitlines()
     first = rollouts[0] if rollouts and rollouts[0].service.name == failed[0] else None
     if first is None:
         lines += saved_logs.get(failed[0], ()) if failed else ()
@@ -53,9 +56,17 @@ async def explain_failure(
             lines.append(await describe_serving(session, client, rollout))
     lines += await describe_sites(session, client, deploy.stack, failed)
     lines += describe_changes(deploy.stack, deploy.run, data)
-    if failed:
+    if failed or deploy.run.failing_since:
         lines += ["Fix the cause and deploy again."] if first is None else [next_step(first), *one_off_hint(first)]
-    return "\n".join(lines)
+    return "\n".join(line if line.startswith(" ") else _fold(line) for line in lines)
+
+
+def _fold(line: str) -> str:
+    """Break a long line after a sentence or a clause, so that advice does not bury the cause before it."""
+    breaks = [match.end() for match in re.finditer(r"[;.] ", line) if match.end() <= _MAX_LINE_LENGTH]
+    if len(line) <= _MAX_LINE_LENGTH or not breaks:
+        return line
+    return f"{line[: breaks[-1] - 1]}\n  {_fold(line[breaks[-1] :])}"
 
 
 async def _fetch_rollout(client: Client, deploy: StackDeploy, service: Service) -> Rollout:

@@ -7,11 +7,13 @@ import pytest
 
 from swarmpy.client.convergence import Convergence
 from swarmpy.client.results import Change
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.model.job import Run
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import ModeKind, RunState, TaskState
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState, VersionVerdict
 
 MODE = ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=3)
 JOB = Service(id="s", spec=ServiceSpec(name="migrate", mode=MODE), version=1, runs=(Run(iteration=2, spec_version=1),))
@@ -56,3 +58,10 @@ def test_task_failure_is_reported_during_the_retry() -> None:
     state.reset(JOB, [failed, again])
     (slot,) = state.progress().slots
     assert (slot.given_up, slot.retrying, slot.reason) == (False, True, "exit status 3")
+
+
+def test_a_bad_verdict_fails_a_run_that_is_still_being_retried():
+    verdict = VersionVerdict(JOB.spec_version, VerdictState.BAD, message="it keeps failing", updated_at=JOB.updated_at)
+    state = ProgressTracker(JOB)
+    state.reset(msgspec.structs.replace(JOB, verdict=verdict), [])
+    assert state.progress().failure == f"service {JOB.name}: it keeps failing"

@@ -186,10 +186,10 @@ async def test_all_problems_are_reported_with_their_edits_before_any_change(shop
         others="  nginx: {image: nginx, volumes: ['./uploads:/www:ro']}\nvolumes: {pgdata: {}}",
     )
     commit_all(shop.root)
-    heading, *lines = (await shop.run(DEPLOY.replace(" -d", ""), status=1)).splitlines()
+    heading, *lines = (await shop.run(DEPLOY.replace(" -d", ""), status=1)).split("\n  compose.yaml:")
     assert "has 6 errors" in heading
     assert lines[0] == (
-        "  compose.yaml:5: services.web.volumes[0]: ./pgdata is on no node, and does not exist on this machine either.\n"
+        "5: services.web.volumes[0]: ./pgdata is on no node, and does not exist on this machine either.\n"
         "    To keep data there, write `- pgdata2:/var/lib/pg` and add `pgdata2:` to the top-level `volumes:`.\n"
         "    To send files, create them and add `:ro`.\n"
         "    If Compose has this data on a node, change nothing, and add --adopt"
