@@ -154,12 +154,13 @@ def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDep
     if state.now_s < since + FAILING_S:
         return with_run(waiting, failing_since=since)
     before = next(entry.http_status for entry in state.run.working if entry.name == name)
-    now = f"responds with {statuses[name]}" if statuses[name] > 0 else "does not respond"
+    change = f"responds with {statuses[name]} instead of {before}" if statuses[name] > 0 else "no longer responds"
+    if pruned := state.run.pruned:
+        change += f" without {pruned[0] if len(pruned) == 1 else 'the pruned services'}"
     # A single change is the cause. Among several, a new image that may have migrated data is not presumed to be.
     changed = [event for event in state.latest.values() if event.kind in _CHANGES]
     failed = (changed[0].name,) if len(changed) == 1 and changed[0].kind is not DeployEventKind.CREATED else ()
-    message = f"{name} {now}, but responded with {before} before this deploy; {REGRESSION_HINT}"
-    return undoing(state.deploy, message, state.now_s, failed)
+    return undoing(state.deploy, f"{name} {change}; {REGRESSION_HINT}", state.now_s, failed)
 
 
 def _passed(state: DeployState) -> StackDeploy:

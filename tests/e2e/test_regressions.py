@@ -88,5 +88,5 @@ async def test_a_deploy_that_stops_what_worked_is_undone(tmp_path):
         on_other_port = group.create_task(break_backend(swarm, site, "moved", 8082, "5001"))
         stopped = group.create_task(stop_worker(swarm, worker))
     assert "port 5000 is open on loopback only" in on_loopback.result()
-    assert "published port 8082 responds with 502, but responded with 200" in on_other_port.result()
+    assert "published port 8082 responds with 502 instead of 200" in on_other_port.result()
     assert "exited with code 0, but the previous version kept running" in stopped.result()

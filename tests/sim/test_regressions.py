@@ -26,7 +26,7 @@ from tests.sim.production.worker import SLOW_START_S
 from tests.sim.test_leader_deploys import JOB, deployed
 
 SUCCEEDED, FAILED, ROLLED_BACK = DeployResult.SUCCEEDED, DeployResult.FAILED, DeployResult.ROLLED_BACK
-MOVED = "published port 8081 responds with 502, but responded with 200 before this deploy"
+MOVED = "published port 8081 responds with 502 instead of 200"
 
 
 async def site(world, *others):
@@ -194,7 +194,8 @@ async def test_a_pruned_service_that_is_still_needed_stays_and_gets_traffic_agai
     await world.until(lambda: site_status(world.cluster) == 502)
     await world.cluster.elect_leader()
     deploy = await app.finish()
-    assert (deploy.result, MOVED in deploy.message, site_status(world.cluster)) == (FAILED, True, 200)
+    assert (deploy.result, site_status(world.cluster)) == (FAILED, 200)
+    assert deploy.message.startswith(f"{MOVED} without app_api; ")
     assert [process.id for process in world.cluster.serving("app_api")] == task_ids
 
 
