@@ -28,6 +28,7 @@ from swarmpy.manager.api.service_writes import (
 )
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, find_service, superseded_spec
 from swarmpy.manager.deploys.steps import Write, with_events
+from swarmpy.manager.policy.baseline import record_baseline
 from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
@@ -35,6 +36,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, StagedService, staged_id
 from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.service import RegistryAuth, Service
+from swarmpy.model.verdict import Baseline
 from swarmpy.rpc.policy import PACKAGE
 
 MAX_WARNINGS: Final = 200
@@ -74,12 +76,13 @@ class DeployWriter:
         else:
             old = find_service(tx, deploy.stack, event.name)
             auth = inherited_credentials(tx, old.id, old.spec) if old is not None and write.spec is None else None
+            baseline = None if old is None or write.spec else record_baseline(tx, old, old.spec, self._clock.now())
             new, warnings = self._change_service(tx, deploy, write, old)
             event = replace(event, service_id=new.id if new is not None else event.service_id)
             if event.kind is DeployEventKind.UPDATED and old and new and old.spec == new.spec:
                 event = replace(event, kind=DeployEventKind.KEPT)  # the spec differed only until it was resolved
             if deploy.run.phase is DeployPhase.APPLYING and event.kind not in _SERVICE_KEEPING:
-                _keep_for_undo(tx, deploy, old, new, auth)
+                _keep_for_undo(tx, deploy, old, new, auth, baseline)
         for holder in write.route_holders:
             note = f"a route conflicts with {event.name}"
             events.append(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, event.name))
@@ -123,7 +126,12 @@ class DeployWriter:
 
 
 def _keep_for_undo(
-    tx: Transaction, deploy: StackDeploy, old: Service | None, new: Service | None, auth: RegistryAuth | None = None
+    tx: Transaction,
+    deploy: StackDeploy,
+    old: Service | None,
+    new: Service | None,
+    auth: RegistryAuth | None = None,
+    baseline: Baseline | None = None,
 ) -> None:
     """Store what a service was before the deploy's first change of it, and what it is now."""
     if (service := new or old) is None:
@@ -134,7 +142,13 @@ def _keep_for_undo(
         # Unlike the replaced spec, the rollback target is never one whose update failed.
         before = old.spec if new is None else superseded_spec(tx, deploy, old) or new.previous_spec
         staged = replace(staged, before=before)
-    staged = replace(staged, before_auth=auth, digest=spec_digest(service.spec), replicas=service.spec.mode.replicas)
+    staged = replace(
+        staged,
+        before_auth=auth,
+        baseline=baseline,
+        digest=spec_digest(service.spec),
+        replicas=service.spec.mode.replicas,
+    )
     (tx.create if row is None else tx.update)(STAGED_SERVICES, staged)
 
 

@@ -22,6 +22,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.stacks import stack_of
+from swarmpy.manager.deploys.regressions import awaits_test
 from swarmpy.manager.deploys.results import find_service, finished, with_result
 from swarmpy.manager.deploys.steps import DeployState, undoing, with_run
 from swarmpy.manager.policy.restore_points import stack_deploys
@@ -69,8 +70,8 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
 def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None:
     """Stop the leader's work on the deploys that `later` overlaps.
 
-    One that has made all its changes can still succeed, if `later` leaves those as they are. One that has removed a
-    service for its successor is undone first, since only it has the removed spec.
+    One that has made all its changes, and has no routes to test, can still succeed if `later` leaves those changes as
+    they are. One that has removed a service for its successor is undone first, since only it has the removed spec.
     """
     _check_no_restore(tx, later.stack)
     for earlier in stack_deploys(tx, later.stack):
@@ -84,7 +85,7 @@ def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None
             continue
         if later.run and any(one.kind is DeployEventKind.REMOVED and one.successor for one in state.latest.values()):
             stopped = undoing(earlier, later.summary, now_s) if is_applying else earlier
-        elif is_applying and not (state.pending or run.pruned or run.unused or run.failing_since):
+        elif is_applying and not (state.pending or run.pruned or run.unused or awaits_test(run)):
             stopped = replace(with_run(earlier, phase=DeployPhase.DONE, waits_for="", awaited=()), is_submitted=True)
         else:
             stopped = finished(earlier, DeployResult.SUPERSEDED, later.summary, now_s)

@@ -20,18 +20,23 @@ SendRequest = Callable[[SmokeTest, float], Coroutine[object, object, int]]
 
 
 async def send_to_task(request: SmokeTest, timeout_s: float) -> int:
-    """Implements `SendRequest`. It reads only the status line; anything else counts as no response."""
+    """Implements `SendRequest`. It reads only the status line; anything else counts as no response.
+
+    The status is unknown (0) if the connection is neither accepted nor refused, since the node may be out of reach.
+    """
     headers = request.headers | {"User-Agent": "swarmpy-health", "Connection": "close"}
     lines = (f"GET {request.path} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items()), "", "")
     address = request.reference_address, request.reference_port
+    is_connected = False
     try:
         async with asyncio.timeout(timeout_s):
             reader, writer = await asyncio.open_connection(*address, limit=_MAX_LINE_BYTES)
+            is_connected = True
             with closing(writer):
                 writer.write("\r\n".join(lines).encode("latin-1", "replace"))
                 status = _STATUS_LINE.match(await reader.readline())
-    except (OSError, ValueError):  # a timeout too, and a line over the limit
-        return NO_RESPONSE
+    except (OSError, ValueError) as error:  # a timeout too, and a line over the limit
+        return NO_RESPONSE if is_connected or isinstance(error, ConnectionError) else 0
     return int(status[1]) if status else NO_RESPONSE
 
 
@@ -43,6 +48,9 @@ async def find_statuses(probe: Probe, send: SendRequest) -> dict[str, int]:
             for name, requests in probe.requests.items()
         }
     return {
-        name: max((task.result() for task in tasks), key=has_responded, default=NO_RESPONSE)
-        for name, tasks in sent.items()
+        name: max((task.result() for task in tasks), key=_rank, default=NO_RESPONSE) for name, tasks in sent.items()
     }
+
+
+def _rank(status: int) -> tuple[bool, bool]:
+    return has_responded(status), status != 0

@@ -16,7 +16,7 @@ nor a password. An entry point that did not respond before, or that the deploy r
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -29,14 +29,23 @@ from swarmpy.manager.deploys.steps import DeployState, Probe, Step, undoing, wit
 from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.policy.baseline import REGRESSION_HINT, gets_baseline, is_unmonitored
 from swarmpy.manager.policy.probation import entry_point_requests, first_request
+from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.route_tasks import serving_tasks
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.model import features
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, RegressionTest, WorkingEntryPoint
-from swarmpy.model.deploys import StackDeploy
+from swarmpy.model.deploy_run import (
+    DeployEvent,
+    DeployEventKind,
+    DeployPhase,
+    DeployRun,
+    RegressionTest,
+    WorkingEntryPoint,
+)
+from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, SmokeTest, TargetPort
 from swarmpy.model.release import DEFAULT_DEADLINE_S
+from swarmpy.model.renames import has_same_command
 from swarmpy.model.service import Service
 from swarmpy.model.smoke_test import has_responded
 from swarmpy.model.states import NodeState, Runtime
@@ -67,12 +76,23 @@ def record(state: DeployState) -> Step | None:
     changed = [name for name in state.pending if state.plan(name).action is not DeployAction.KEEP]
     if changed and all(is_unmonitored(state.desired(name).spec) for name in changed):
         return None
-    entries = islice(_entry_points(state), _MAX_ENTRY_POINTS if changed or run.pruned else 0)
+    if not changed and not run.pruned:
+        return _with_record((), state, _statuses_before_failure(state))
+    entries = islice(_entry_points(state), _MAX_ENTRY_POINTS)
     found = {name: requests for name, service, request in entries if (requests := _addressed(view, service, request))}
     listening = [name for name, requests in found.items() if not requests[0].is_http]
     if web := {name: requests for name, requests in found.items() if requests[0].is_http}:
         return Probe(web, _RECORD_TIMEOUT_S, partial(_with_record, listening))
     return _with_record(listening, state, {})
+
+
+def _statuses_before_failure(state: DeployState) -> dict[str, int]:
+    """Return what worked before the previous deploy, if that failed. Repeating it must not turn it into a success."""
+    earlier = (other for other in stack_deploys(state.view, state.deploy.stack) if other.number < state.deploy.number)
+    if (previous := next(earlier, None)) is None or previous.run is None or previous.result is not DeployResult.FAILED:
+        return {}
+    is_repeated = previous.run.digest == state.run.digest
+    return {entry.name: entry.http_status for entry in previous.run.working if is_repeated}
 
 
 def _with_record(listening: Collection[str], state: DeployState, statuses: Mapping[str, int]) -> StackDeploy:
@@ -104,10 +124,35 @@ def baseline_for(state: DeployState, step: DeployStep) -> Baseline | None:
         return None
     requests, smoke_test = entry_point_requests(spec), first_request(spec)
     taken = [(requests[entry.name], entry.http_status) for entry in state.run.working if entry.name in requests]
-    if not taken and not any(event.successor == spec.name for event in state.run.events):
+    replaced = [state.staged[event.name] for event in state.run.events if event.successor == spec.name]
+    if not taken and not replaced:
         return None
+    # With another command it may be a migration that uses the old service's data, and is meant to finish.
+    renamed = (row.baseline for row in replaced if row.baseline and row.before and has_same_command(row.before, spec))
+    baseline = next(renamed, Baseline())
+    ports = sorted({*baseline.ports, *(request.port for request, _ in taken)})
     status = next((status for request, status in taken if request == smoke_test), 0)
-    return Baseline(ports=tuple(sorted({request.port for request, _ in taken})), http_status=status)
+    return replace(baseline, ports=tuple(ports), http_status=status)
+
+
+def awaits_test(run: DeployRun) -> bool:
+    return run.regression_test is not RegressionTest.PASSED and any(entry.http_status for entry in run.working)
+
+
+def probe_working(state: DeployState, conclude: Callable[[DeployState, Mapping[str, int]], StackDeploy]) -> Probe:
+    """Return the requests for the entry points that responded before the deploy, and are meant to respond now."""
+    responded = {entry.name for entry in state.run.working if entry.http_status}
+    requests = {
+        name: _addressed(state.view, service, request)
+        for name, service, request in _entry_points(state)
+        if name in responded and request.is_http and _is_tested(state, service)
+    }
+    return Probe(requests, _TEST_TIMEOUT_S, conclude)
+
+
+def failing_entry_points(statuses: Mapping[str, int]) -> list[str]:
+    """Return the entry points that a probe has found broken. A node that the leader cannot reach proves nothing."""
+    return [name for name, status in statuses.items() if status and not has_responded(status)]
 
 
 def next_step(state: DeployState) -> Step | None:
@@ -115,18 +160,12 @@ def next_step(state: DeployState) -> Step | None:
     run = state.run
     if run.regression_test in (RegressionTest.NOT_STARTED, RegressionTest.PASSED):
         return None
-    responded = {entry.name for entry in run.working if entry.http_status}
-    tested = {
-        name: _addressed(state.view, service, request)
-        for name, service, request in _entry_points(state)
-        if name in responded and request.is_http and _is_tested(state, service)
-    }
-    if not tested:
+    if not (probe := probe_working(state, _with_responses)).requests:
         return _passed(state)
     if run.regression_test is RegressionTest.RECORDED:
         return with_run(state.waiting(""), regression_test=RegressionTest.RUNNING, testing_since=state.now_s)
     is_early = 0 <= state.now_s - run.testing_since < _PROPAGATION_S and _is_leaving_traffic(state)
-    return state.deploy if is_early else Probe(tested, _TEST_TIMEOUT_S, _with_responses)
+    return state.deploy if is_early else probe
 
 
 def _is_leaving_traffic(state: DeployState) -> bool:
@@ -144,8 +183,8 @@ def out_of_traffic(deploy: StackDeploy) -> Collection[str]:
 
 
 def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDeploy:
-    name = next((name for name, status in statuses.items() if not has_responded(status)), None)
-    if name is None:
+    failing, unreachable = failing_entry_points(statuses), [name for name, status in statuses.items() if not status]
+    if (name := next(iter(failing or unreachable), None)) is None:
         return _passed(state)
     waiting = state.waiting(f"waits for {name} to respond again")
     if any(_is_starting(state, service) for service in stack_services(state.view, state.deploy.stack)):
@@ -153,6 +192,9 @@ def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDep
     since = min(state.run.failing_since or state.now_s, state.now_s)
     if state.now_s < since + FAILING_S:
         return with_run(waiting, failing_since=since)
+    if not failing:
+        note = f"{name} was not tested, because the leader cannot connect to its node: run `swarmpy node ping`"
+        return _passed(state, DeployEvent(DeployEventKind.WARNING, state.deploy.stack, note=note))
     before = next(entry.http_status for entry in state.run.working if entry.name == name)
     change = f"responds with {statuses[name]} instead of {before}" if statuses[name] > 0 else "no longer responds"
     if pruned := state.run.pruned:
@@ -163,14 +205,15 @@ def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDep
     return undoing(state.deploy, f"{name} {change}; {REGRESSION_HINT}", state.now_s, failed)
 
 
-def _passed(state: DeployState) -> StackDeploy:
+def _passed(state: DeployState, *remarks: DeployEvent) -> StackDeploy:
     """Return the deploy after its test, with a warning for each service that no longer listens on any port."""
     note = "it listens on no TCP port, unlike the previous version; unless that is intended, see its logs"
     is_late = bool(state.run.waits_for) and state.run.regression_test is RegressionTest.RUNNING  # a slow start is over
     updated = (state.service(event.name) for event in state.latest.values() if event.kind is DeployEventKind.UPDATED)
     silent = [service for service in filter(None, updated) if not is_late and _has_stopped_listening(state, service)]
     warnings = (DeployEvent(DeployEventKind.WARNING, service.name, note=note) for service in silent)
-    events = (*state.run.events, *warnings)  # no change, so the wait for an unchanged service does not start again
+    # These events are no changes, so the wait for an unchanged service does not start again.
+    events = (*state.run.events, *remarks, *warnings)
     return with_run(state.deploy, events=events, regression_test=RegressionTest.PASSED, failing_since=0.0)
 
 
@@ -185,7 +228,8 @@ def _has_stopped_listening(state: DeployState, service: Service) -> bool:
 def _is_tested(state: DeployState, service: Service) -> bool:
     event = state.latest.get(service.name)
     is_changed = event is not None and event.kind in _CHANGES
-    return service.name not in state.run.pruned and not (is_changed and is_unmonitored(service.spec))
+    is_pruned = service.name in state.run.pruned and state.run.phase is DeployPhase.APPLYING
+    return not is_pruned and not (is_changed and is_unmonitored(service.spec))
 
 
 def _is_starting(state: DeployState, service: Service) -> bool:
@@ -194,7 +238,8 @@ def _is_starting(state: DeployState, service: Service) -> bool:
         return False
     view = state.view
     tasks = view.find(TASKS, "service_id", service.id)
-    if any(task.is_wanted and _is_down(view, task.node_id) for task in tasks):
+    lost = [task for task in tasks if task.is_wanted and _is_down(view, task.node_id)]
+    if lost and not any(task.is_endpoint for task in tasks if task not in lost):
         return True
     return restarting_until(service, tasks, state.now_s, will_listen=_may_be_new_server(state, service)) >= state.now_s
 

@@ -14,10 +14,12 @@ a migration, gets the new one again, once.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.manager.deploys.regressions import failing_entry_points, probe_working
 from swarmpy.manager.deploys.results import superseded_spec
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events
 from swarmpy.manager.policy.history import spec_digest
@@ -68,6 +70,13 @@ def _await_restored_versions(state: DeployState) -> Step:
             reapplied = DeployEvent(DeployEventKind.REAPPLIED, event.name, service.id, note)
             return Write(reapplied, replace(state.desired_spec(event.name), mode=service.spec.mode))
         failing += [event.name] if result is DeployResult.FAILED else []
+    if not failing and any(event.kind is DeployEventKind.RECREATED for event in returned):
+        # The service has a new virtual IP, and a proxy may have cached the old one.
+        return probe_working(state, lambda later, statuses: _ended(later, returned, failing_entry_points(statuses)))
+    return _ended(state, returned, failing)
+
+
+def _ended(state: DeployState, returned: Sequence[DeployEvent], failing: Sequence[str]) -> StackDeploy:
     message = state.deploy.message + (f"; still failing: {', '.join(failing)}" if failing else "")
     is_back = bool(returned) and not failing and all(event.kind in _RETURNED for event in returned)
     return state.ended(DeployResult.ROLLED_BACK if is_back else DeployResult.FAILED, message)

@@ -90,4 +90,4 @@ def has_moved_to_loopback(service: Service, task: Task) -> bool:
     """Return whether a task has its predecessor's port on loopback. A slow start may open another, as for debugging."""
     if service.baseline is None or task.is_initializing or not loopback_problem(service, task):
         return False
-    return not service.baseline.ports or any(port in service.baseline.ports for port in task.listening_ports)
+    return any(port in service.baseline.ports for port in task.listening_ports)

@@ -20,7 +20,7 @@ from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import PortHistory, PublishMode, SmokeTest, TargetPort, Transport
+from swarmpy.model.endpoints import WILDCARD_ADDRESS, PortHistory, PublishMode, SmokeTest, TargetPort, Transport
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.service import Service
@@ -109,7 +109,8 @@ def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
     for port in spec.endpoint.ports:
         if port.publish and port.transport is Transport.TCP:
             name = f"published port {port.published}" if port.published else f"port {port.target} of {spec.name}"
-            tests[name] = SmokeTest(port.target, is_http=is_web_port(port))
+            is_bound = port.mode is PublishMode.HOST and port.address not in ("", WILDCARD_ADDRESS)  # as to loopback
+            tests[name] = SmokeTest(port.target, is_http=is_web_port(port) and not is_bound)
     skipped = _wrapped_ports(spec)
     return {name: replace(test, is_http=False) if test.port in skipped else test for name, test in tests.items()}
 

@@ -7,6 +7,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.restore_point import BackupRequest, DataRestore, RestorePoint
 from swarmpy.model.service import RegistryAuth, SourceRevision
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.verdict import Baseline
 
 MAX_STAGED_SERVICES: Final = 500
 MAX_STAGED_BYTES: Final = 16 * 1024 * 1024
@@ -160,6 +161,7 @@ class StagedService(Model, frozen=True):
         before: what an undo restores. It is stored with the deploy's first change of the service.
         before_auth: the registry credentials of a service that the deploy has removed.
         digest, replicas: identify the spec that the deploy stored, so that later changes are noticed.
+        baseline: what worked in a service that the deploy has removed, for its successor (feature level 11).
     """
 
     id: str
@@ -172,6 +174,7 @@ class StagedService(Model, frozen=True):
     digest: bytes = b""
     replicas: int = 0
     version: int = 0
+    baseline: Baseline | None = None
 
 
 def staged_id(deploy_id: str, name: str) -> str:

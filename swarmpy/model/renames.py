@@ -43,7 +43,7 @@ def is_taken_over(mount: Mount, old: ServiceSpec, new: ServiceSpec, *, is_same_f
     Args:
         is_same_file: the old service has disappeared from the file that declares the new one.
     """
-    is_same_use = _has_same_command(old, new) and any(
+    is_same_use = has_same_command(old, new) and any(
         one.source == mount.source and is_same_path(one, mount) for one in new.task.container.mounts
     )
     if mount.type is MountType.VOLUME:
@@ -63,13 +63,13 @@ def may_be_second_copy(old: ServiceSpec, new: ServiceSpec) -> bool:
     """Return whether a new service looks like another name for one that may run at most one task."""
     if not old.at_most_one or not has_same_image(old, new):
         return False
-    return new.at_most_one or _has_same_command(old, new)
+    return new.at_most_one or has_same_command(old, new)
 
 
 def has_same_settings(one: ServiceSpec, other: ServiceSpec) -> bool:
     """Return whether two services have the same image, command and environment. Secrets are named after a stack."""
     has_same_environment = set(one.task.container.env) == set(other.task.container.env)
-    return has_same_image(one, other) and _has_same_command(one, other) and has_same_environment
+    return has_same_image(one, other) and has_same_command(one, other) and has_same_environment
 
 
 def _environment(spec: ServiceSpec) -> tuple[set[str], dict[str, str]]:
@@ -104,7 +104,7 @@ def is_same_path(one: Mount, other: Mount) -> bool:
     return normalize_path(one.target) == normalize_path(other.target)
 
 
-def _has_same_command(one: ServiceSpec, other: ServiceSpec) -> bool:
+def has_same_command(one: ServiceSpec, other: ServiceSpec) -> bool:
     first, second = one.task.container, other.task.container
     return (first.command, first.args) == (second.command, second.args)
 

@@ -44,9 +44,12 @@ def may_run_once(service: Service) -> bool:
 
 
 def must_keep_running(service: Service) -> bool:
-    """Return whether an update is open that replaces a task which was running steadily."""
-    was_running = service.baseline is not None and service.baseline.was_running
-    return was_running and is_update_open(service) and not service.update_status.completed_at
+    """Return whether a version is replacing a task that was running steadily, in an update or under a new name."""
+    if service.baseline is None or not service.baseline.was_running:
+        return False
+    if service.spec_version == 1:
+        return service.verdict is None or not service.verdict.is_proven
+    return is_update_open(service) and not service.update_status.completed_at
 
 
 def is_interrupted_server(service: Service, task: Task) -> bool:

@@ -11,10 +11,11 @@ from swarmpy.model import features
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.deploy_run import DeployEventKind
 from swarmpy.model.deploys import DeployResult
+from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseAction
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceMode, UpdateConfig
-from swarmpy.model.states import TaskState
+from swarmpy.model.spec import EndpointSpec, OmittedSettings, PortSpec, ServiceMode, UpdateConfig
+from swarmpy.model.states import FailureAction, ModeKind, TaskState
 from swarmpy.model.verdict import VerdictState
 from swarmpy.reasons import Reason
 from tests.sim.production.model import ADMIN
@@ -209,14 +210,89 @@ async def test_a_canceled_test_brings_the_pruned_services_back(world):
     assert site_status(world.cluster) == 200
 
 
+@pytest.mark.parametrize("delay_s", [3, 20], ids=["before its test", "during its test"])
 @scenario
-async def test_repeating_a_deploy_during_its_test_does_not_ship_it(world):
+async def test_repeating_a_running_deploy_does_not_ship_it(world, delay_s):
     app, services = await site(world), (backend("api", 2, 8001), proxy("api"))
     await app.start(*services)
-    await world.cluster.wait(20)
+    await world.cluster.wait(delay_s)
     await app.deploy(*services)
     assert [deploy.result.label for deploy in app.deploys[1:]] == ["superseded", "rolled back"]
     assert site_status(world.cluster) == 200
+
+
+@scenario
+async def test_repeating_a_failed_deploy_fails_again_but_another_change_does_not(world):
+    stays = {
+        "update": UpdateConfig(failure_action=FailureAction.PAUSE),
+        "omitted": OmittedSettings(update_failure_action=False),
+    }
+
+    def stack(port, number=1):
+        return backend("api", port, port, **stays), proxy("api"), worker(number)
+
+    app = await deployed(world, *stack(8000))
+    assert [(await app.deploy(*stack(8001))).result for _ in range(3)] == [FAILED] * 3
+    assert MOVED in app.latest.message and site_status(world.cluster) == 502
+    assert (await app.deploy(*stack(8001, 2))).result is SUCCEEDED
+
+
+@scenario
+async def test_a_node_that_the_leader_cannot_connect_to_only_warns(world):
+    app = await site(world)
+    await app.start(backend("api", 2), proxy("api"))
+    await world.cluster.wait(3)
+    world.cluster.drops_requests = True
+    deploy = await app.finish()
+    assert deploy.result is SUCCEEDED and "published port 8081 was not tested" in warnings(deploy)[0][1]
+
+
+@scenario
+async def test_a_global_service_on_a_dead_node_does_not_delay_the_undo(world):
+    agent = service("agent", 1, mode=ServiceMode(kind=ModeKind.GLOBAL))
+    app = await site(world, agent)
+    used = {process.node for name in ("app_api", "app_proxy") for process in world.cluster.serving(name)}
+    dead = next(name for name in ("w1", "w2", "w3") if name not in used)
+    world.model.note_outage(world.cluster, dead)
+    world.cluster.workers[dead].disconnect(loses_power=True)
+    await world.cluster.wait(30)
+    deploy = await app.deploy(backend("api", 2, 8001), proxy("api"), agent)
+    assert (deploy.result, duration_s(deploy) < 70) == (ROLLED_BACK, True)
+
+
+@scenario
+async def test_a_host_port_that_moves_to_loopback_is_not_tested(world):
+    def web(address):
+        port = PortSpec(8000, 8081, mode=PublishMode.HOST, address=address)
+        return service("web", 1, endpoint=EndpointSpec(ports=(port,)))
+
+    app = await deployed(world, web(""))
+    world.cluster.requests.clear()
+    assert (await app.deploy(web("127.0.0.1"))).result is SUCCEEDED
+    assert len(world.cluster.requests) == 1, "only the record before the change"
+
+
+@pytest.mark.parametrize("fate", ["-quits", "-loopback"])
+@scenario
+async def test_a_renamed_service_must_keep_doing_what_its_predecessor_did(world, fate):
+    def named(name, number, fate):
+        task = backend(name, number, fate=fate, volume="data")
+        restart = worker(1).spec.task.restart
+        return replace(task, spec=replace(task.spec, task=replace(task.spec.task, restart=restart)))
+
+    app = await deployed(world, named("old", 1, "-server" if fate == "-loopback" else ""))
+    deploy = await app.deploy(named("new", 2, fate), prune=True)
+    assert (deploy.result, app.numbers, duration_s(deploy) < 80) == (ROLLED_BACK, {"old": 1}, True)
+
+
+@scenario
+async def test_an_undo_that_creates_a_service_again_reports_a_port_that_still_fails(world):
+    app = await deployed(world, backend("api", 1, volume="data"), proxy("api"))
+    await app.start(backend("new", 2, fate="-crash", volume="data"), proxy("api"), prune=True)
+    await world.cluster.wait(2)
+    world.cluster.status_of = lambda process: 502  # as a proxy that has cached the old virtual IP
+    deploy = await app.finish()
+    assert (deploy.result, "still failing: published port 8081" in deploy.message) == (FAILED, True)
 
 
 @scenario

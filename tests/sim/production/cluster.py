@@ -121,6 +121,7 @@ class SimulatedCluster:
         self.pair_test_s = 0.0
         self.failing_services: set[str] = set()  # the ids of those that fail their requests
         self.requests: list[SmokeTest] = []  # all that leaders have sent to tasks
+        self.drops_requests = False
         self._term: list[asyncio.Task] = []
         self.clients: list[asyncio.Task] = []
         self.extra_loops: list[Callable[[Scheduler], Coroutine[object, object, None]]] = []  # for the next leaders
@@ -211,15 +212,17 @@ class SimulatedCluster:
         self.requests.append(request)
         await self.clock.sleep(0.01)
         for name, worker in self.workers.items():
-            if worker.is_reachable and self.node(name).data_addr == request.reference_address:
+            is_reached = worker.is_reachable and not self.drops_requests
+            if is_reached and self.node(name).data_addr == request.reference_address:
                 for process in worker.processes.values():
                     if any(
                         (port.port, port.target) == (request.reference_port, process.port)
                         for port in process.status.host_ports
                     ):
                         return self.status_of(process)
+                return NO_RESPONSE
         await self.clock.sleep(timeout_s)
-        return NO_RESPONSE
+        return 0
 
     def status_of(self, process: Process) -> int:
         """Return a task's response to a request. With `UPSTREAM=SERVICE:PORT`, it is a proxy for that service."""

@@ -49,5 +49,10 @@ async def test_an_entry_point_responds_if_any_of_its_tasks_does():
         return request.reference_port
 
     requests = {"mixed": [request_to(502), request_to(404)], "failing": [request_to(500)], "without tasks": []}
+    requests |= {"unreachable": [request_to(0)], "partly unreachable": [request_to(0), request_to(502)]}
     statuses = await find_statuses(Probe(requests, 1.0, lambda state, statuses: state.deploy), send)
-    assert statuses == {"mixed": 404, "failing": 500, "without tasks": NO_RESPONSE}
+    assert list(statuses.values()) == [404, 500, NO_RESPONSE, 0, 502]
+
+
+async def test_a_connection_that_times_out_says_nothing_about_the_task():
+    assert await send_to_task(request_to(free_port()), 0.0) == 0
