@@ -130,7 +130,7 @@ async def test_data_in_an_anonymous_volume_below_mounted_files_is_not_dropped(pr
 
 async def test_writes_of_overlapping_tasks_are_reported(project):
     project.order = "start-first"
-    assert "/data is fresh in each task" in (await project.deploy(1, ["/data"], replicas=2)).err
+    assert "loses writes to /data" in (await project.deploy(1, ["/data"], replicas=2)).err
     await project.sh("echo mine >/data/photo")
     await project.deploy(2, ["/data"], replicas=2)
     await project.reports("/data/photo")
