@@ -81,10 +81,11 @@ async def managers_cut(swarm: Swarm, *, cut_s: float, is_full: bool) -> AsyncIte
         with hosts.cut_links(itertools.product(hosts.workers, hosts.managers)):
             await asyncio.sleep(cut_s)
             yield Figure("cut", cut_s, unit="s")
-            yield Figure("tasks started during the cut", len(set(swarm.programs(*swarm.services)) - set(originals)))
+            started = set(swarm.programs(*swarm.services)) - set(originals)
+            yield Figure("tasks started during the cut", len(started), 0 if is_full else None)
         await swarm.settle()
         replaced = figures.max_replaced(originals, swarm.programs(*swarm.services))
-        limit = 0 if is_full else 1 if cut_s <= _SHORT_CUT_S else None
+        limit = 1 if cut_s <= _SHORT_CUT_S else None  # the first worker to return has room for a waiting replacement
         for figure in (Figure("replaced replicas of any service", replaced, limit), *swarm.undisturbed(start_s)):
             yield figure
 
