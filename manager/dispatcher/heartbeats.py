@@ -22,11 +22,10 @@ import math
 from collections.abc import Container, Iterable, Set
 from typing import Final, NamedTuple
 
-from swarmpy.model.absence import MAX_MISSED_IN_PARTITION
+from swarmpy.model.absence import MAX_MISSED_HEARTBEATS, MAX_MISSED_IN_PARTITION
 from swarmpy.model.node import AbsenceCause
 
 OVERDUE_AFTER_PERIODS: Final = 1.25
-MAX_MISSED_HEARTBEATS: Final = 3
 MAX_MISSED_AFTER_FAILOVER: Final = 6
 MIN_MISSED_AFTER_FAILOVER: Final = 2
 """Applies however long earlier leaders have waited. A node without a session sends every manager one per period."""
@@ -45,7 +44,9 @@ MAX_HEARTBEATS_PER_SECOND: Final = 250
 
 def heartbeat_period(nodes: int, configured_s: float) -> float:
     """Return the heartbeat period in seconds: the configured one, or longer in a very large cluster."""
-    return max(configured_s, float(nodes // MAX_HEARTBEATS_PER_SECOND))
+    if nodes <= MAX_HEARTBEATS_PER_SECOND * max(1.0, configured_s):
+        return configured_s
+    return float(math.ceil(nodes / MAX_HEARTBEATS_PER_SECOND))
 
 
 class _Expectation(NamedTuple):

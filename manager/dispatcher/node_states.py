@@ -7,12 +7,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.dispatcher.heartbeats import MAX_MISSED_HEARTBEATS, HeartbeatTracker, heartbeat_period
+from swarmpy.manager.dispatcher.heartbeats import HeartbeatTracker, heartbeat_period
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODE_SILENCES, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.model import features
+from swarmpy.model.absence import MAX_MISSED_HEARTBEATS
 from swarmpy.model.node import AbsenceCause, Capability, Node, NodeAbsence, NodeSilences
 from swarmpy.model.states import NodeState
 

@@ -60,7 +60,7 @@ class WorkerSession:
     ) -> None:
         """
         Args:
-            heartbeat_period_s: the period sent in the welcome message, which the worker uses for the whole session.
+            heartbeat_period_s: the period sent in the welcome message.
             managers: the manager addresses sent in the welcome message.
             boot_id: the boot id of the worker's machine.
             templates: the template cache shared with other sessions.
@@ -131,8 +131,9 @@ class WorkerSession:
         self._wake.set()
 
     def acknowledge_heartbeat(self, period_s: float) -> None:
-        """Acknowledge a heartbeat, given the period that a session would get now."""
-        self._heartbeat_ack = pb.Heartbeat(period_s=max(period_s, self.heartbeat_period_s))
+        """Acknowledge a heartbeat, given the period that a session would get now. The worker adopts a longer one."""
+        self.heartbeat_period_s = max(period_s, self.heartbeat_period_s)
+        self._heartbeat_ack = pb.Heartbeat(period_s=self.heartbeat_period_s)
         self._wake.set()
 
     def request_stats(self, period_s: float) -> None:

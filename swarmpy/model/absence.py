@@ -27,6 +27,7 @@ from swarmpy.model.task import Task
 
 JOB_WAIT_S: Final = 300.0
 NETWORK_WAIT_S: Final = 600.0
+MAX_MISSED_HEARTBEATS: Final = 3
 MAX_MISSED_IN_PARTITION: Final = 15
 """Missed heartbeats tolerated when most workers go silent at once; long enough for a network switch to reboot."""
 

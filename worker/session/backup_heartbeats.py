@@ -26,11 +26,13 @@ import grpc.aio
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.clock import Clock, wait_with_timeout
-from swarmpy.model.absence import MAX_MISSED_IN_PARTITION
+from swarmpy.model.absence import MAX_MISSED_HEARTBEATS, MAX_MISSED_IN_PARTITION
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.rpc.status import TO_ANY_LEADER
 
 SILENT_AFTER_PERIODS: Final = 1.5
+LEAD_TIME_S: Final = 3.0
+"""With a long period, they start only this long before the timeout. They would add to the load of a slow leader."""
 _ROUND_TRIP_STEPS: Final = 10
 """About how many iterations of the event loop it takes to send a heartbeat and to read its acknowledgement."""
 
@@ -96,7 +98,8 @@ class BackupHeartbeats:
             await wait_with_timeout(self._clock, min(_ROUND_TRIP_STEPS * lag_s, self.period_s), self._changed.wait())
 
     def _remaining_s(self) -> float:
-        return self._acknowledged_s + SILENT_AFTER_PERIODS * self.period_s - self._clock.monotonic()
+        silence_s = max(SILENT_AFTER_PERIODS * self.period_s, MAX_MISSED_HEARTBEATS * self.period_s - LEAD_TIME_S)
+        return self._acknowledged_s + silence_s - self._clock.monotonic()
 
     async def _send_while_silent(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
         """Try all managers at once, and then keep to one that works, so that the leader gets each heartbeat once."""

@@ -29,7 +29,7 @@ class Outbox:
         """
         self._reports = reports
         self._timers = timers
-        self._heartbeat_s = heartbeat_s
+        self.heartbeat_s = heartbeat_s
         self._wake = asyncio.Event()
         self._beat_due = False
         self._closing = False
@@ -50,7 +50,7 @@ class Outbox:
         self._reports.restart()
         self._reports.set_sender(self._wake.set)
         self._wake.set()
-        self._timer = self._timers.after(self._heartbeat_s, self._beat)
+        self._timer = self._timers.after(self.heartbeat_s, self._beat)
 
     def close(self) -> None:
         """Stop heartbeats and unsubscribe. Unacknowledged statuses remain in `TaskStatusOutbox`."""
@@ -179,4 +179,4 @@ class Outbox:
     def _beat(self) -> None:
         self._beat_due = True
         self._wake.set()
-        self._timer = self._timers.after(self._heartbeat_s, self._beat)
+        self._timer = self._timers.after(self.heartbeat_s, self._beat)

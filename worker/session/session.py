@@ -455,7 +455,9 @@ class Session:
             case "drain":
                 self._runner.drain(message.drain.settled, message.drain.busy)
             case "heartbeat_ack":
+                assert self._outbox is not None, "messages are handled only during a session"
                 self._backup.on_ack(message.heartbeat_ack.period_s)
+                self._outbox.heartbeat_s = self._backup.period_s
             case "status_ack":
                 self._runner.reports.acknowledge(message.status_ack.sequence)
             case "log_subscription":

@@ -34,7 +34,12 @@ async def test_blocked_session_can_send_out_of_band_heartbeats(tmp_path: Path) -
 
 @pytest.mark.parametrize(
     ("nodes", "state", "period_s"),
-    [(700, NodeState.READY, 2.0), (1250, NodeState.READY, 5.0), (1250, NodeState.DOWN, 2.0)],
+    [
+        (499, NodeState.READY, 2.0),
+        (700, NodeState.READY, 3.0),
+        (1249, NodeState.READY, 5.0),
+        (1250, NodeState.DOWN, 2.0),
+    ],
 )
 async def test_heartbeat_period_grows_with_the_cluster(
     tmp_path: Path, nodes: int, state: NodeState, period_s: float

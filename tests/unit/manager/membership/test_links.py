@@ -7,10 +7,10 @@ import itertools
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.dispatcher.heartbeats import MAX_MISSED_HEARTBEATS
 from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model import features
+from swarmpy.model.absence import MAX_MISSED_HEARTBEATS
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import NodeRole
 from tests.support.manager_links import READ_S, managers

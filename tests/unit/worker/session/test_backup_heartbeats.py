@@ -79,18 +79,18 @@ async def test_heartbeats_go_through_one_manager_until_the_session_works_again()
 async def test_a_swarm_that_has_grown_allows_a_longer_silence():
     async with open_session() as (backup, managers):
         backup.on_ack(4.0)
-        await managers.clock.advance(7.0)
-        assert managers.received == [(6.0, "m2"), (6.0, "m3")]
+        await managers.clock.advance(10.0)
+        assert managers.received == [(9.0, "m2"), (9.0, "m3")], "3 s before the leader's timeout"
 
 
 async def test_in_a_large_swarm_they_end_after_the_longest_timeout_until_the_next_acknowledgement():
     async with open_session() as (backup, managers):
         backup.on_ack(4.0)
         await managers.clock.advance(300.0)
-        assert (managers.received[-1], managers.open_channels) == ((58.0, "m2"), 0)
+        assert (managers.received[-1], managers.open_channels) == ((57.0, "m2"), 0)
         backup.on_ack(4.0)
-        await managers.clock.advance(7.0)
-        assert managers.received[-1] == (306.0, "m3")
+        await managers.clock.advance(10.0)
+        assert managers.received[-1] == (309.0, "m3")
 
 
 async def test_losing_that_manager_too_costs_one_heartbeat():
