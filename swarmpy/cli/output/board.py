@@ -18,6 +18,7 @@ _TICK_S: Final = 0.2
 _SPINNER: Final = "|/-\\"
 _TIMED_AFTER_S: Final = 3.0
 _MAX_ROWS_IN_A_LINE: Final = 3
+_MAX_JOINED_LENGTH: Final = 135
 _MAX_PARTIAL_LINE: Final = 8192
 _DEFAULT_SIZE: Final = os.terminal_size((80, 24))
 
@@ -191,7 +192,10 @@ class _LineStream(io.TextIOBase):
 
 
 def _join_rows(rows: Sequence[_Row]) -> str:
+    """Return the first row, and as many of the next as fit on a line."""
     parts = [f"{row.label}: {row.text}" for row in rows[:_MAX_ROWS_IN_A_LINE]]
+    while len(parts) > 1 and len(" | ".join(parts)) > _MAX_JOINED_LENGTH:
+        parts.pop()
     return " | ".join([*parts, f"and {len(rows) - len(parts)} more"] if len(rows) > len(parts) else parts)
 
 

@@ -35,6 +35,15 @@ class Screen:
         return lines
 
 
+def test_a_pipe_gets_only_the_rows_that_fit_on_a_line():
+    screen = Screen(terminal=False)
+    for name in ("rabbitmq", "web", "worker"):
+        screen.board.set(name, f"celery_{name}", "0/1 ready; fetching and unpacking the image")
+    screen.wait(MAX_SILENCE_S)
+    (line,) = screen.lines
+    assert line.endswith("celery_web: 0/1 ready; fetching and unpacking the image | and 1 more") and len(line) <= 160
+
+
 def test_a_pipe_gets_a_line_only_after_a_silence():
     screen = Screen(terminal=False, activity="checking")
     screen.wait(MAX_SILENCE_S)
