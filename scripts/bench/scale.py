@@ -223,7 +223,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--option", action="append", default=[], help="extra option for swarmpyd (repeatable)")
     parser.add_argument(
-        "--outage", type=float, metavar="SECONDS", help="measure an outage; over 60 to mark 1,000 nodes down"
+        "--outage", type=float, metavar="SECONDS", help="measure an outage; at least 90 for 1,000 workers"
     )
     given = parser.parse_args()
     if given.outage is not None:
