@@ -108,8 +108,7 @@ def _with_record(listening: Collection[str], state: DeployState, statuses: Mappi
 
 def is_waived(state: DeployState, service: Service) -> bool:
     """Return whether `--allow-regressions` is news to an unchanged service, whose version may be waiting for it."""
-    is_proven = service.verdict is not None and service.verdict.is_proven
-    is_judged = not (is_proven or service.allows_regressions or service.spec.mode.kind.is_job)
+    is_judged = not (service.was_proven or service.allows_regressions or service.spec.mode.kind.is_job)
     return state.run.allows_regressions and is_judged
 
 

@@ -54,8 +54,7 @@ def record_baseline(view: StoreView, service: Service, spec: ServiceSpec, now_s:
     if is_trying_new_version(service) and service.baseline is not None and not service.allows_regressions:
         return service.baseline  # the current version has not proved itself, so the next one may be its fix
     ready = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
-    is_proven = service.verdict is not None and service.verdict.is_proven
-    is_steady = any(is_proven or task.ready_since + BACKOFF_RESET_S < now_s for task in ready)
+    is_steady = any(service.was_proven or task.ready_since + BACKOFF_RESET_S < now_s for task in ready)
     ports = {port.port for task in ready for port in served_by_task(task, {}) if port.transport is Transport.TCP}
     ports.update(port for task in ready if task.has_listened for port in task.listening_ports)
     has_listened = bool(ports) or any(task.has_listened for task in ready)

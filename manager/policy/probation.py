@@ -37,7 +37,7 @@ def with_probation(view: StoreView, service: Service, task: Task, history: PortH
     """Return a task's port history with the terms of its probation, if it has one."""
     served = () if service.allows_regressions else tuple(required_ports(service, history.served)) or history.served
     history = replace(history, served=served)
-    is_first = service.spec_version == 1 and not (service.verdict and service.verdict.is_proven)
+    is_first = service.spec_version == 1 and not service.was_proven
     if not (is_first or is_trying_new_version(service)) or task.spec_version != service.spec_version:
         return history
     if view.count(TASKS, "service_id", service.id) > _MAX_TASKS:

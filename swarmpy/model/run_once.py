@@ -48,7 +48,7 @@ def must_keep_running(service: Service) -> bool:
     if service.baseline is None or not service.baseline.was_running:
         return False
     if service.spec_version == 1:
-        return service.verdict is None or not service.verdict.is_proven
+        return not service.was_proven
     return is_update_open(service) and not service.update_status.completed_at
 
 

@@ -217,6 +217,11 @@ class Service(Model, frozen=True):
         return self.analysis.verdict
 
     @property
+    def was_proven(self) -> bool:
+        """Whether the stored verdict proves its version. Unlike `current_verdict`, it may predate the last change."""
+        return self.verdict is not None and self.verdict.is_proven
+
+    @property
     def current_verdict(self) -> VersionVerdict | None:
         """The verdict on the current version; pending if the stored one is out of date.
 

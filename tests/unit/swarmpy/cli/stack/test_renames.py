@@ -229,7 +229,7 @@ async def test_a_deployer_learns_only_of_stacks_that_it_may_see(project):
     await project.run("stack rm store")
     for stacks, count in ((("shop", "store"), 1), (("store",), 0)):
         client = await project.api.user(grant("deployer", *stacks))
-        assert sum("shop_data" in one for one in (await client.services.check(spec)).notes) == count
+        assert sum("shop_data" in note for note in (await client.services.check(spec)).notes) == count
 
 
 async def test_clients_without_a_dry_run_are_refused_too(project):
