@@ -9,6 +9,7 @@ from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.network import HOST
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
+from swarmpy.model.update_defaults import is_database
 
 if TYPE_CHECKING:
     from swarmpy.model.task import Task
@@ -28,5 +29,5 @@ def may_have_served(spec: ServiceSpec, seen: Iterable[Task], last: Iterable[Task
         return any(task.pid or task.state is TaskState.RUNNING or task.exit_code is not None for task in seen)
     if ports or spec.routes:
         return any(task.is_endpoint and not task.serves_no_port for task in seen)
-    is_worker = not spec.mode.kind.is_job and not spec.endpoint.ports  # it may fetch its work
-    return is_worker and any(task.is_endpoint and not task.has_listened for task in last)
+    # Any program but a database may fetch work, even if it listens: a queue's worker often has a port for metrics.
+    return not spec.mode.kind.is_job and not is_database(spec) and any(task.is_endpoint for task in last)

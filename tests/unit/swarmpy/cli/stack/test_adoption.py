@@ -243,13 +243,19 @@ def test_a_project_on_two_nodes_needs_a_choice():
         ("ports: ['80:80']", {"ready": True}, True),
         ("ports: ['80:80']", {}, False),
         ("network_mode: host", {}, True),
-        ("restart: always", {"ready": True, "has_listened": True}, False),
+        ("restart: always", {"ready": True, "has_listened": True}, True),
+        ("restart: always", {}, False),
         ("restart: always", {"ready": True}, True),
     ],
 )
 def test_outside_work_is_assumed_for_whatever_was_reachable_or_may_fetch_it(keys, task, expected):
     tasks = [Task("t", "s", 1, 1, state=TaskState.RUNNING, **task)]
     assert may_have_served(services(f"{{web: {{image: x, {keys}}}}}")[0].spec, tasks, tasks) is expected
+
+
+def test_a_database_that_only_its_stack_reaches_has_accepted_no_outside_work():
+    tasks = [Task("t", "s", 1, 1, state=TaskState.RUNNING, ready=True, has_listened=True)]
+    assert not may_have_served(services("{db: {image: postgres}}")[0].spec, tasks, tasks)
 
 
 def test_an_adopted_image_stays_until_its_tag_moves_again():
