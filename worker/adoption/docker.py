@@ -36,6 +36,15 @@ def _project_of(row: Any) -> str:
     return str((row.get("Labels") or {}).get(_PROJECT, ""))
 
 
+def _container_project(row: Any) -> str:
+    """Return the project for which Compose has created a container.
+
+    A container of `docker run` inherits the project's label from an image that Compose has built, but not these two.
+    """
+    is_from_compose = not {f"{_LABEL}config-hash", f"{_LABEL}oneoff"}.isdisjoint(row.get("Labels") or ())
+    return _project_of(row) if is_from_compose else ""
+
+
 def _name(row: Any) -> str:
     return str(min(row.get("Names") or [row["Id"]], key=len)).lstrip("/")
 
@@ -75,12 +84,12 @@ class DockerState:
         return cls(engine, await engine.get("containers/json?all=1"), (await engine.get("volumes"))["Volumes"] or ())
 
     def container_ids(self, project: str) -> set[str]:
-        return {row["Id"] for row in self._containers if _project_of(row) == project}
+        return {row["Id"] for row in self._containers if _container_project(row) == project}
 
     def summarize(self) -> dict[str, model.ProjectSummary]:
         """Return all projects, including those of which only volumes are left. This blocks."""
         summaries = {volume.project: model.ProjectSummary() for volume in self.volumes.values() if volume.project}
-        for row in filter(_project_of, self._containers):
+        for row in filter(_container_project, self._containers):
             project = _project_of(row)
             before = summaries.get(project, model.ProjectSummary())
             paths = tuple(mount.target for mount in _mounts(row) if self._has_anonymous_data(mount))
@@ -101,7 +110,7 @@ class DockerState:
             if any(host.is_near(PurePosixPath(source), PurePosixPath(path)) for source in sources):
                 details = await self._engine.find(f"containers/{row['Id']}/json")
                 if details and (details["State"]["Running"] or _restart_policy(details) == "always"):
-                    writers.append((row["Id"], model.DockerObject(_name(row), _project_of(row))))
+                    writers.append((row["Id"], model.DockerObject(_name(row), _container_project(row))))
         return writers
 
     def _directory(self, mount: model.ComposeMount) -> str:

@@ -18,7 +18,8 @@ class FakeEngine:
         self.codes, self.posts = codes, []
 
     async def get(self, path):
-        rows = [{"Id": name, "Labels": {"com.docker.compose.project": "blog"}} for name in self.codes]
+        labels = {"com.docker.compose.project": "blog", "com.docker.compose.config-hash": "0"}
+        rows = [{"Id": name, "Labels": labels} for name in self.codes]
         states = {
             f"containers/{name}/json": {"State": RUNNING | {"ExitCode": code}} for name, code in self.codes.items()
         }
