@@ -134,7 +134,10 @@ class DockerVolume(Model, frozen=True):
 
 
 class DockerImage(Model, frozen=True):
-    """An image of Docker, with the digests under which registries have served it."""
+    """An image of Docker, with the digests under which registries have served it.
+
+    `id` is empty if Docker has deleted the image's record, although a container still runs it.
+    """
 
     id: str
     digests: tuple[str, ...] = ()

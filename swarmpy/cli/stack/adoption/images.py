@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.image.swarm_upload import documents_of, send, temporary_directory
 from swarmpy.cli.stack.adoption import kept
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model import adoption as model
 from swarmpy.model.swarm_image import image_name
 from swarmpy.model.update_defaults import database_base
@@ -36,43 +36,53 @@ class ImageProvider:
     async def provide(
         self, project: model.ComposeProject, docker_images: Mapping[str, model.DockerImage]
     ) -> dict[str, model.AdoptedImage]:
-        """Pull each service's image by digest, or else upload Docker's copy. Return the images by service."""
+        """Pull each service's image by digest, or else upload Docker's copy. Return the images by service.
+
+        Compose pulls the `image` of a service with a `build` if it can. So such a service counts as built only if no
+        registry has the image that it runs.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if neither Docker nor a registry has the image that a container runs.
+        """
         request, resolver = self._request, self._request.resolver_factory(self._client)
         builds = {short: image.name for image in request.desired.images for short in image.services}
         images: dict[str, model.AdoptedImage] = {}
         uploads: dict[tuple[str, str], str] = {}
         for service in request.desired.services:
             short, named = service.short, service.spec.task.container.image
-            docker_image, is_built = docker_images.get(short), short in builds
-            if docker_image is None or (is_built and request.images.build):
+            docker_image = docker_images.get(short)
+            if docker_image is None or (short in builds and request.images.build):
                 continue
             self._show(f"Getting the image of {short}")
-            image = "" if is_built else await self._pull(service, docker_image)
+            references = _pinned_references(named, docker_image)
+            if short in builds:
+                references = [pinned for pinned in references if isinstance(await resolver.latest(pinned), str)]
+            image = await self._pull(service, references, has_copy=bool(docker_image.id))
+            if not image and not docker_image.id:
+                raise _missing_image_error(short, is_built=short in builds)
             if not image:
                 key = (docker_image.id, builds.get(short) or image_name(short))
                 image = uploads[key] = uploads.get(key) or await self._upload(*key)
-            if is_built:
+            if short in builds and not references:
                 env = (entry for old in project.containers if old.service == short for entry in old.env)
                 images[short] = model.AdoptedImage(named, image, database=database_base(env))
             else:
                 images[short] = model.AdoptedImage(named, image, await kept.find_tag_digest(resolver, named))
         return images
 
-    async def _pull(self, service: StackService, docker_image: model.DockerImage) -> str:
-        """Pull the digest that Docker has, and return the pinned reference; empty if the node cannot pull it."""
-        name = parse_reference(service.spec.task.container.image)
-        auth = await self._request.resolver_factory(self._client).credentials(service.spec)
-        references = map(parse_reference, docker_image.digests)
-        digests = (other.digest for other in references if (other.domain, other.path) == (name.domain, name.path))
-        node = self._client.on_node(self._node_id)
-        for digest in [name.digest] if name.digest else list(digests):
-            pinned = dataclasses.replace(name, digest=digest).familiar()
+    async def _pull(self, service: StackService, references: Sequence[str], *, has_copy: bool) -> str:
+        """Return the first of the references that the node can pull; empty if it can pull none."""
+        request, node = self._request, self._client.on_node(self._node_id)
+        for pinned in references:
+            auth = await request.resolver_factory(self._client).credentials(service.spec)
             try:
-                await node.adoptions.pull_image(model.ImagePull(pinned, self._request.name, auth))
+                await node.adoptions.pull_image(model.ImagePull(pinned, request.name, auth))
             except SwarmError as error:
-                if error.code is Code.RESOURCE_EXHAUSTED:
+                # A registry's rate limit is retryable. A full disk is not, and Docker's copy would not fit either.
+                if error.code is Code.RESOURCE_EXHAUSTED and not (error.retryable and has_copy):
                     raise
-                self._session.warn(f"Note: Docker's copy of {name.familiar()} is uploaded instead: {error.message}")
+                outcome = "Docker's copy is uploaded instead" if has_copy else "Docker has no copy"
+                self._session.warn(f"Note: the image of {service.short} cannot be pulled; {outcome}: {error.message}")
             else:
                 return pinned
         return ""
@@ -90,3 +100,23 @@ class ImageProvider:
             image, _ = await asyncio.to_thread(read_archive, archive, directory, known)
             result = await send(self._session, client, stack, name, image, documents_of(image, known), None)
         return result.status.image.id
+
+
+def _pinned_references(named: str, docker_image: model.DockerImage) -> list[str]:
+    """Return the file's `image` with each digest under which its registry may have Docker's image."""
+    if not named:
+        return []
+    name = parse_reference(named)
+    references = map(parse_reference, docker_image.digests)
+    digests = [other.digest for other in references if (other.domain, other.path) == (name.domain, name.path)]
+    return [
+        dataclasses.replace(name, digest=digest).familiar() for digest in ([name.digest] if name.digest else digests)
+    ]
+
+
+def _missing_image_error(service: str, *, is_built: bool) -> SwarmError:
+    build = ", or add --build to build it from this machine's files" if is_built else ""
+    return precondition(
+        f"neither Docker nor a registry has the image that {service} runs, so nothing was changed: run "
+        f"`docker compose up -d {service}` on the node, which switches to the image that Docker has now{build}"
+    )

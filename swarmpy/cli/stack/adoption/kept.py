@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -100,11 +100,21 @@ def with_images(stack: ConvertedStack, images: Mapping[str, AdoptedImage]) -> Co
     services = [
         kept(service, images[service.short]) if service.short in images else service for service in stack.services
     ]
+    return _without_builds(replace(stack, services=services), images)
+
+
+def _without_builds(stack: ConvertedStack, services: Collection[str]) -> ConvertedStack:
     builds = (
-        replace(build, services=tuple(short for short in build.services if short not in images))
+        replace(build, services=tuple(short for short in build.services if short not in services))
         for build in stack.images
     )
-    return replace(stack, services=services, images=tuple(build for build in builds if build.services))
+    return replace(stack, images=tuple(build for build in builds if build.services))
+
+
+def pulled_services(images: Mapping[str, AdoptedImage], deployed: Mapping[str, str]) -> set[str]:
+    """Return the services that still run an adopted image which came from a registry. `deployed` has their images."""
+    pulled = (short for short, image in images.items() if image.tag_digest or not is_swarm_image(image.image))
+    return {short for short in pulled if deployed.get(short) == images[short].image}
 
 
 def candidate_images(request: DeployRequest, adoption: Adoption) -> dict[str, AdoptedImage]:
@@ -147,10 +157,16 @@ async def apply_adoption(
     """Return an ordinary deploy's request with the adoption's volumes and images."""
     deployed = {service.name: service for service in existing}
     images, directory = {}, request.images.directory
-    built = {short for image in request.desired.images for short in image.services}
-    candidates = {} if request.takes_new_images else candidate_images(request, adoption)
-    for service in request.desired.services:
-        if service.short not in candidates or service.short in built:  # a `build` keeps its last image anyway
+    candidates = candidate_images(request, adoption)
+    running = {
+        service.short: deployed[service.spec.name].spec.task.container.image
+        for service in request.desired.services
+        if service.spec.name in deployed
+    }
+    desired = _without_builds(request.desired, pulled_services(candidates, running))
+    built = {short for image in desired.images for short in image.services}  # a `build` keeps its last image anyway
+    for service in () if request.takes_new_images else desired.services:
+        if service.short not in candidates or service.short in built:
             continue
         image, before = candidates[service.short], deployed.get(service.spec.name)
         digest = await find_tag_digest(resolver, image.named)
@@ -171,4 +187,4 @@ async def apply_adoption(
                 f"Note: the adopted volume {path.volume} is mounted instead of {name}, so edits there have no effect"
             )
     whole = [with_volumes(service, adoption.paths, directory) for service in request.whole]
-    return replace(request, desired=with_images(replace(request.desired, services=services), images), whole=whole)
+    return replace(request, desired=with_images(replace(desired, services=services), images), whole=whole)

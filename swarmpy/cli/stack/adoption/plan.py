@@ -138,6 +138,11 @@ class _Planner:
         names = image_ids or self._local.docker_images(service, self._project.name)
         if image := next(filter(None, map(self._project.images.get, names)), None):
             self._plan.images[service.short] = image
+        elif containers:
+            # With containerd's image store, a pull or a build deletes the record of the image that had the tag before.
+            # An image's id is its digest there, so its registry may still have it.
+            digests = (f"{named.partition('@')[0]}@{image_ids[0]}",) if named else ()
+            self._plan.images[service.short] = model.DockerImage("", digests)
         if not named or not containers:
             return
         first = containers[0]

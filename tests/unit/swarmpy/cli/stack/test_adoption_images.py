@@ -1,0 +1,82 @@
+"""Which image an adopted service gets: its registry's, Docker's copy, or none."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from swarmpy.cli.stack.adoption import kept
+from swarmpy.cli.stack.adoption.images import ImageProvider
+from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.model import adoption as model
+from swarmpy.model.swarm_image import repository
+from swarmpy.stack.builds import ComposeBuild, StackImage
+from tests.unit.swarmpy.cli.stack.test_adoption import container, plan, services
+
+OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
+PINNED = f"acme/web:1@{OLD}"
+UPLOADED = f"{repository('blog', 'web')}@{OLD}"
+PULLED = model.DockerImage("id", (f"acme/web@{OLD}",))
+RATE_LIMIT = SwarmError(Code.RESOURCE_EXHAUSTED, "too many requests", retryable=True)
+FULL_DISK = SwarmError(Code.RESOURCE_EXHAUSTED, "the disk is full")
+
+
+class ProviderWithoutUploads(ImageProvider):
+    async def _upload(self, image_id, name):
+        assert image_id
+        return UPLOADED
+
+
+async def provide(docker_image, *, has_build=False, is_in_registry=True, pull_error=None):
+    async def latest(name):
+        return (name if "@" in name else f"{name}@{NEW}") if is_in_registry or "@" not in name else not_found(name)
+
+    async def credentials(spec):
+        return None
+
+    async def pull_image(pull):
+        if pull_error or not is_in_registry:
+            raise pull_error or not_found(pull.reference)
+
+    builds = (StackImage(ComposeBuild("."), ("web",)),) if has_build else ()
+    request = SimpleNamespace(
+        name="blog",
+        desired=SimpleNamespace(services=services("{web: {image: 'acme/web:1'}}"), images=builds),
+        images=SimpleNamespace(build=False),
+        resolver_factory=lambda client: SimpleNamespace(latest=latest, credentials=credentials),
+    )
+    client = SimpleNamespace(on_node=lambda node_id: SimpleNamespace(adoptions=SimpleNamespace(pull_image=pull_image)))
+    provider = ProviderWithoutUploads(SimpleNamespace(warn=print), client, request, "n", print)
+    image = (await provider.provide(model.ComposeProject("blog"), {"web": docker_image}))["web"]
+    return image.image, "web" in kept.pulled_services({"web": image}, {"web": image.image})
+
+
+@pytest.mark.parametrize(
+    ("circumstances", "expected"),
+    [
+        ({}, (PINNED, True)),
+        ({"has_build": True}, (PINNED, True)),
+        ({"has_build": True, "is_in_registry": False}, (UPLOADED, False)),
+        ({"pull_error": RATE_LIMIT}, (UPLOADED, True)),
+        ({"has_build": True, "pull_error": RATE_LIMIT}, (UPLOADED, True)),
+    ],
+)
+async def test_a_service_follows_its_registry_if_that_has_the_image_that_it_runs(circumstances, expected):
+    assert await provide(PULLED, **circumstances) == expected
+
+
+def test_a_later_build_takes_the_place_of_the_registry():
+    assert not kept.pulled_services({"web": model.AdoptedImage("acme/web:1", PINNED, NEW)}, {"web": UPLOADED})
+
+
+async def test_a_full_disk_ends_the_adoption():
+    with pytest.raises(SwarmError, match="the disk is full"):
+        await provide(PULLED, pull_error=FULL_DISK)
+
+
+@pytest.mark.parametrize("has_build", [False, True])
+async def test_an_image_whose_record_is_gone_comes_from_its_registry_or_prevents_the_adoption(has_build):
+    running = container(service="web", image="acme/web:1", image_id=OLD)
+    gone = plan("{web: {image: 'acme/web:1'}}", running).images["web"]
+    assert await provide(gone, has_build=has_build) == (PINNED, True)
+    with pytest.raises(SwarmError, match="run `docker compose up -d web` on the node"):
+        await provide(gone, has_build=has_build, is_in_registry=False)
