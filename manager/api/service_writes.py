@@ -42,16 +42,16 @@ from swarmpy.manager.policy.update_policy import rollback_target, storable_spec,
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.manager.volumes.image_volumes import adopt_legacy_volumes
+from swarmpy.manager.volumes.image_volumes import adopt_legacy_volumes, keep_engine_data
 from swarmpy.model.helper_services import helped_name, is_helper
 from swarmpy.model.hook import HookState, is_hook_job
-from swarmpy.model.image_volumes import with_image_volumes
+from swarmpy.model.image_volumes import inherited_paths, with_image_volumes
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision, UpdateStatus, version_id
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
-from swarmpy.model.template import target_ports
+from swarmpy.model.template import lasting_template, target_ports
 from swarmpy.model.validate import validate_service
 from swarmpy.model.verdict import Baseline
 
@@ -92,12 +92,15 @@ def create_service(
     check_routes(tx, spec, service_id, now_s)
     wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, storable_spec(tx, spec))), None)
     warnings.extend(check_variables(tx, None, wanted, deploy_id))
-    tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
     service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
+    service = keep_engine_data(tx, with_cluster_defaults(tx, service))
+    tx.create(
+        SERVICE_VERSIONS, _new_version(service_id, 1, with_image_volumes(wanted, service.image_volumes), auth, now_s)
+    )
     origin = version_origin(tx, current_caller().user, source=options.source)
     service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline)
     record_deploy(tx, deploy_id, None, service, now_s)
-    return tx.create(SERVICES, update_job_runs(tx, with_cluster_defaults(tx, service))), warnings
+    return tx.create(SERVICES, update_job_runs(tx, service)), warnings
 
 
 def update_service(
@@ -246,6 +249,9 @@ def replace_spec(
         pull_auth = auth or inherited_credentials(tx, service.id, spec)
         archive_version(tx, service)
         changed = adopt_legacy_volumes(tx, changed, service.spec)
+        changed = msgspec.structs.replace(changed, image_volumes=inherited_paths(spec, changed.image_volumes))
+        if lasting_template(spec) != lasting_template(service.spec):  # a restart changes no definition
+            changed = keep_engine_data(tx, changed)
         mounted = with_image_volumes(spec, changed.image_volumes)
         tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, pull_auth, now_s))
         # The previous update's status and moves do not apply to this one, which reschedules all tasks.

@@ -13,12 +13,13 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.model import features
+from swarmpy.model.engines import is_scratch
 from swarmpy.model.hook import is_hook_job, owner_name
 from swarmpy.model.image_volumes import (
     MAX_IMAGE_VOLUMES,
     add_image_volumes,
     can_keep_volumes,
-    is_scratch,
+    engine_volumes,
     own_volumes,
     uncovering_paths,
     with_image_volumes,
@@ -97,6 +98,20 @@ def adopt_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec)
     if with_image_volumes(service.spec, paths) is service.spec or cluster_level(view) < features.IMAGE_VOLUMES:
         return service
     return replace(service, image_volumes=tuple(dict.fromkeys((*service.image_volumes, *paths))))
+
+
+def keep_engine_data(tx: Transaction, service: Service) -> Service:
+    """Return a new or changed service with its `engine_volumes`, and mount those in its old tasks' versions too.
+
+    The old tasks then have claims, so their successors start on the same nodes, which move the files into the volumes.
+    """
+    paths = [path for path in engine_volumes(service.spec) if path not in service.image_volumes]
+    if not paths or not service.has_safe_defaults or cluster_level(tx) < features.ENGINE_VOLUMES:
+        return service
+    for key in sorted({task.service_version_id for task in tx.find(TASKS, "service_id", service.id) if task.is_wanted}):
+        if (version := tx.get(SERVICE_VERSIONS, key)) is not None:
+            tx.update(SERVICE_VERSIONS, replace(version, task=add_image_volumes(version.task, service.spec, paths)))
+    return replace(service, image_volumes=(*service.image_volumes, *paths))
 
 
 def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:

@@ -194,7 +194,7 @@ CASES: Final = (
     Case("express", "missing-module", Kind.MISTAKE, [Edit('require("fs")', 'require("fs-extra")', "server.js")]),
     Case("mongo", "variable-name", Kind.MISTAKE, [Edit("MONGO_URL", "MONGODB_URL")]),
     Case("pg-latest", "setting-name", Kind.MISTAKE, [_add("db", "command: postgres -c max_conections=200")]),
-    Case("pg-latest", "major-version", Kind.IMAGE_ON_DATA, [Edit("image: postgres", "image: postgres:16")]),
+    Case("pg-latest", "major-version", Kind.IMAGE_ON_DATA, [Edit("image: postgres", "image: postgres:18")]),
     Case("redis", "flag", Kind.MISTAKE, [Edit("--appendonly yes", "--appendonly yes --max-memory 100mb")]),
     Case("prometheus", "config-typo", Kind.MISTAKE, [Edit("static_configs", "static_config", _PROMETHEUS)]),
     Case("prometheus", "config-path", Kind.MISTAKE, [Edit("prometheus.yml", "prometheus.yaml")]),

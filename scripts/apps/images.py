@@ -1,7 +1,8 @@
 """The images of the projects.
 
-Each has the name, USER, VOLUME, EXPOSE and STOPSIGNAL of a public image, and an entrypoint that behaves as that image's
-documentation says. Those named `acme/...` stand for a team's own images, which its pipeline pushes.
+Each has the name, USER, VOLUME, EXPOSE and STOPSIGNAL of a public image's Dockerfile, and its variables for the version
+and the data. Its entrypoint treats the data as the public one does. The numeric ids of the database users differ.
+Those named `acme/...` stand for a team's own images, which its pipeline pushes.
 """
 
 from __future__ import annotations
@@ -47,7 +48,13 @@ _POSTGRES_15: Final = Layer(
     cd /usr/lib/postgresql/15; rm -r lib/bitcode lib/llvmjit*; ln -s "$PWD"/bin/* /usr/local/bin
     """,
 )
-_POSTGRES_16: Final = Layer("postgres-16", _BASE, conda="postgresql=16", script=_POSTGRES_DIRECTORIES)
+_POSTGRES_17: Final = Layer("postgres-17", _BASE, conda="postgresql=17", script=_POSTGRES_DIRECTORIES)
+_POSTGRES_18: Final = Layer(
+    "postgres-18",
+    _BASE,
+    conda="postgresql=18",
+    script="install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /run/postgresql",
+)
 _MARIADB: Final = Layer(
     "mariadb",
     _BASE,
@@ -84,6 +91,7 @@ _MONGO: Final = Layer(
     "mongo", _BASE, conda="mongodb=8.0", script="rm -f /opt/conda/bin/mongos; install -d -o mongodb /data/{db,configdb}"
 )
 _REDIS: Final = Layer("redis", _BASE, "redis-server", script="install -d -o redis -g redis /data")
+_REDIS_8: Final = Layer("redis-8", _BASE, conda="redis-server=8", script="install -d -o redis -g redis /data")
 _NGINX: Final = Layer("nginx", _BASE, "nginx")
 _PROMETHEUS: Final = Layer(
     "prometheus",
@@ -128,17 +136,20 @@ def _own(name: str, files: str, volumes: str = "") -> Image:
     return Image(f"acme/{name}", "latest", _PYTHON, command, files, volumes, "8000", directory="/app")
 
 
-_NEXT_POSTGRES: Final = Image(
-    "postgres",
-    "16",
-    _POSTGRES_16,
-    "postgres",
-    files="postgres",
-    volumes="/var/lib/postgresql/data",
-    ports="5432",
-    environment="PGDATA=/var/lib/postgresql/data",
-    stop_signal="SIGINT",
-)
+def _postgres(major: int, tags: str, layer: Layer) -> Image:
+    home = "/var/lib/postgresql"
+    volume, data = (home, f"{home}/{major}/docker") if major >= 18 else (f"{home}/data", f"{home}/data")
+    environment = f"PG_MAJOR={major} PG_VERSION={major}.0 PGDATA={data}"
+    return Image("postgres", tags, layer, "postgres", "postgres", volume, "5432", environment, stop_signal="SIGINT")
+
+
+def _redis(version: str, tags: str, layer: Layer, volumes: str = "") -> Image:
+    environment = f"REDIS_VERSION={version}"
+    return Image("redis", tags, layer, "redis-server", "redis", volumes, "6379", environment, directory="/data")
+
+
+POSTGRES_18: Final = _postgres(18, "18", _POSTGRES_18)
+POSTGRES_17: Final = replace(_postgres(17, "latest 17", _POSTGRES_17), successor=POSTGRES_18)
 MIGRATING_APP: Final = replace(_own("wiki", "postgres-app"), name="example/wiki")
 """A third party's application. `updates.py` publishes its releases."""
 IMAGES: Final = (
@@ -146,13 +157,31 @@ IMAGES: Final = (
     Image("python", "latest 3 3.11", _PYTHON, "python3", environment="PYTHONUNBUFFERED=1"),
     Image("node", "latest lts", _NODE, "node"),
     Image("nginx", "latest stable", _NGINX, "nginx -g 'daemon off;'", files="nginx", ports="80", stop_signal="SIGQUIT"),
-    replace(_NEXT_POSTGRES, tags="latest 15 15-bookworm", layer=_POSTGRES_15, successor=_NEXT_POSTGRES),
-    _NEXT_POSTGRES,
-    Image("mariadb", "latest 10 10.11", _MARIADB, "mariadbd", files="mariadb", volumes="/var/lib/mysql", ports="3306"),
-    Image("mongo", "latest 8 8.0", _MONGO, "mongod", files="mongo", volumes="/data/db /data/configdb", ports="27017"),
+    _postgres(15, "15 15-bookworm", _POSTGRES_15),
+    POSTGRES_17,
+    POSTGRES_18,
     Image(
-        "redis", "latest 7 7.0", _REDIS, "redis-server", files="redis", volumes="/data", ports="6379", directory="/data"
+        "mariadb",
+        "latest 10 10.11",
+        _MARIADB,
+        "mariadbd",
+        files="mariadb",
+        volumes="/var/lib/mysql",
+        ports="3306",
+        environment="MARIADB_VERSION=1:10.11",
     ),
+    Image(
+        "mongo",
+        "latest 8 8.0",
+        _MONGO,
+        "mongod",
+        files="mongo",
+        volumes="/data/db /data/configdb",
+        ports="27017",
+        environment="HOME=/data/db MONGO_VERSION=8.0",
+    ),
+    _redis("7.0", "7 7.0", _REDIS, volumes="/data"),
+    _redis("8.8", "latest 8 8.8", _REDIS_8),
     Image(
         "rabbitmq",
         "latest 3 3.10",
@@ -161,7 +190,7 @@ IMAGES: Final = (
         files="rabbitmq",
         volumes="/var/lib/rabbitmq",
         ports="4369 5671 5672 15691 15692 25672",
-        environment="HOME=/var/lib/rabbitmq RABBITMQ_LOGS=-",
+        environment="HOME=/var/lib/rabbitmq RABBITMQ_LOGS=- RABBITMQ_VERSION=3.10",
     ),
     Image(
         "wordpress",

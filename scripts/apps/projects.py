@@ -99,15 +99,15 @@ PROJECTS: Final = (
         "PostgreSQL without a tag, while a new major version appears",
         5432,
         _ROWS,
-        Release("db", "image: postgres", "image: postgres:15"),
+        Release("db", "image: postgres", "image: postgres:17"),
         database="db",
     ),
     Project(
         "redis",
-        "Redis without `volumes`",
+        "Redis 8 without `volumes`",
         6379,
         {"data": probes.Redis()},
-        Release("redis", "redis:7", "redis:7.0"),
+        Release("redis", "redis:8", "redis:8.8"),
         database="redis",
     ),
     Project(

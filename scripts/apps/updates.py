@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.apps.engines import Engine, running_swarmpy
-from scripts.apps.images import DATA, IMAGES, MIGRATING_APP
+from scripts.apps.images import DATA, MIGRATING_APP, POSTGRES_17
 from scripts.apps.machines import new_site
 from scripts.apps.probes import Endpoint
 from scripts.apps.shell import ExitError
@@ -32,8 +32,8 @@ _STEPS: Final = (
     "a moved tag is listed",
     "an application migrates, and fails twice",
     "the way back from that",
-    "PostgreSQL 15 to 16",
-    "the way back to 15",
+    "PostgreSQL 17 to 18",
+    "the way back to 17",
 )
 _ROWS: Final = 100_000
 _PORT: Final = 8010
@@ -97,7 +97,7 @@ class _Wiki:
     async def list_moved_tag(self, commands: Sequence[Command]) -> str:
         listing = ("swarmpy", "stack", "outdated", "--format", "json")
         _require(not await self.shell.run(*listing), "a tag is listed before any has moved")
-        self._site.registry.publish(next(image for image in IMAGES if image.name == "postgres"), "15", release=2)
+        self._site.registry.publish(POSTGRES_17, "17", release=2)
         await self._type(commands)
         row = json.loads(await self.shell.run(*listing))
         _require((row["Name"], row["Status"]) == ("wiki_db", "outdated"), f"it lists {row}")
@@ -115,18 +115,30 @@ class _Wiki:
         """Roll back with data. The writes from before the backup must return, and a deploy must change nothing."""
         await self._type(commands)
         self._acknowledged = self._before_update
-        result = await self._count(major=15)
+        result = await self._count(major=17)
         _require("Updating" not in await self.shell.run("swarmpy", "stack", "deploy", "wiki"), "the files differ")
         return result
 
     async def upgrade(self, commands: Sequence[Command]) -> str:
         async with self._writing():
             await asyncio.sleep(10 * _WRITE_INTERVAL_S)
+            await self._change_only_the_tag(17, 18)
             await self._upgrade_with_writers(commands[1], commands[-2])
             await self._type(commands[:-1])
             self._before_update = set(self._acknowledged)
             await self._type(commands[-1:])
-        return await self._count(major=16)
+        await self._change_only_the_tag(18, 17)
+        return await self._count(major=18)
+
+    async def _change_only_the_tag(self, old: int, new: int) -> None:
+        """Forget the mount. The deploy must print that edit, and leave the server running."""
+        file, query = self.shell.directory / "compose.yaml", "SELECT pg_postmaster_start_time()"
+        earlier, started_at = file.read_text(), await self._sql(query)
+        file.write_text(earlier.replace(f"postgres:{old}", f"postgres:{new}"))
+        refusal = await self._refused("swarmpy stack deploy wiki")
+        _require("change the mount's target" in refusal, f"the deploy fails for another reason: {refusal}")
+        _require(await self._sql(query) == started_at, "the refused deploy has restarted the database")
+        file.write_text(earlier)
 
     async def _upgrade_with_writers(self, edit: Command, restore: Command) -> None:
         """Try a plain deploy first. Its dump lacks writes, so the restore must refuse it."""

@@ -221,6 +221,7 @@ class Images:
             platforms=tuple(response.platforms),
             volumes=tuple(response.volumes),
             manifests=dict(response.manifests),
+            database=response.database,
         )
 
     async def list(self) -> list[LocalImage]:

@@ -271,6 +271,9 @@ RELAYED_SESSIONS: Final = 11
 BASELINES: Final = 11
 """Minimum feature level for recording what worked before a change, and the ports that a task listens on."""
 
+ENGINE_VOLUMES: Final = 11
+"""Minimum feature level at which a known server without a `VOLUME`, such as Redis 8, gets an image volume."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -1,13 +1,11 @@
 """Host firewalls: the rules that a swarm needs, what a node is told about its ufw, and what it reports."""
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from swarmpy.addresses import BOOTSTRAP_OFFSET, TASK_PORTS, VXLAN_PORT
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort, Transport
-
-_DATABASE_PORTS: Final = frozenset({1433, 1521, 2379, 3306, 5432, 5984, 6379, 8086, 9042, 9200, 11211, 27017})
-"""The default ports of common databases, from SQL Server to MongoDB."""
+from swarmpy.model.engines import DATABASE_PORTS
 
 
 def exposes_database(port: ServicePort) -> bool:
@@ -16,7 +14,7 @@ def exposes_database(port: ServicePort) -> bool:
     Compose files for development publish such ports, so they are no sign that anyone wants the firewall open.
     """
     is_anywhere = port.address in ("", "0.0.0.0", "::")
-    return port.transport is Transport.TCP and port.target in _DATABASE_PORTS and is_anywhere
+    return port.transport is Transport.TCP and port.target in DATABASE_PORTS and is_anywhere
 
 
 class FirewallSettings(Model, frozen=True):

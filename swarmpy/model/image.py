@@ -62,7 +62,7 @@ class RegisteredImage(Model, frozen=True):
     """A manifest or index in a registry. `reference` is the name with its digest.
 
     `platforms`, such as `linux/arm/v7`, `volumes`, the paths of its VOLUME instructions, and `manifests`, an index's
-    platforms by digest, are filled in only on request.
+    platforms by digest, are filled in only on request. `database`, its `database_base`, comes with `volumes`.
     """
 
     reference: str
@@ -72,6 +72,7 @@ class RegisteredImage(Model, frozen=True):
     platforms: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
     manifests: dict[str, str] = {}
+    database: str = ""
 
 
 class PullStep(Model, frozen=True):

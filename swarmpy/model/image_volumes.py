@@ -9,6 +9,8 @@ defaults, each replica of a stack's service gets a named volume there instead:
 
 From then on they are ordinary local volumes, with claims, moves and backups. The user's spec never has these mounts,
 and they do not count when templates are compared.
+
+Redis 8 has no `VOLUME`, so the leader adds the `engine_volumes` itself, when a service is created or changed.
 """
 
 import posixpath
@@ -19,6 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.model.engines import is_scratch, undeclared_data_paths
 from swarmpy.model.mounts import is_single_replica, normalize_path
 from swarmpy.model.payloads import archives
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec, TaskSpec
@@ -26,7 +29,6 @@ from swarmpy.model.states import MountType, Runtime, UpdateOrder, VolumeAffinity
 from swarmpy.model.swarm_image import is_swarm_image
 
 MAX_IMAGE_VOLUMES: Final = 64
-SCRATCH_DIRECTORIES: Final = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/var/log")
 
 _OPTION: Final = "image-volume"
 """The mount option that marks an image volume. Validation refuses it in a user's spec."""
@@ -75,8 +77,16 @@ def uncovering_paths(task: TaskSpec) -> set[str]:
     return {path for path in paths if path.startswith(covers)}
 
 
-def is_scratch(path: str) -> bool:
-    return f"{path}/".startswith(tuple(f"{directory}/" for directory in SCRATCH_DIRECTORIES))
+def engine_volumes(spec: ServiceSpec) -> list[str]:
+    """Return the paths that get an image volume without a `VOLUME`, because a known server saves its data there."""
+    paths = undeclared_data_paths(spec) if can_keep_volumes(spec) else []
+    return [path for path in unnamed_data_paths(spec.task, paths) if path in paths] if paths else []
+
+
+def inherited_paths(spec: ServiceSpec, paths: Iterable[str]) -> tuple[str, ...]:
+    """Return the paths of the image volumes that a new spec keeps. It takes over a volume by mounting it by name."""
+    stack, sources = spec.labels.get(STACK_LABEL, ""), {mount.source for mount in spec.task.container.mounts}
+    return tuple(path for path in paths if volume_name(stack, spec.name, path) not in sources)
 
 
 def with_image_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:

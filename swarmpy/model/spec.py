@@ -27,6 +27,8 @@ from swarmpy.model.states import (
 )
 
 STACK_LABEL: Final = "com.docker.stack.namespace"
+IMAGE_LABEL: Final = "com.docker.stack.image"
+"""Label with the image name from the stack file. The Docker CLI skips digest resolution while it is unchanged."""
 HEALTHCHECK_TYPES: Final = ("CMD", "CMD-SHELL", "NONE", "HTTP", "TCP")
 """Valid first elements of a health check's `test`. With any other, Docker runs no check."""
 

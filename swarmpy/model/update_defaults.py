@@ -7,25 +7,15 @@ Docker's defaults instead of a frozen copy of ours.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
-
 from msgspec.structs import replace
 
 from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.image_volumes import is_scratch, uncovering_paths
+from swarmpy.model.engines import DATABASE_LABEL, database_versions, find_engine, is_scratch
+from swarmpy.model.image_volumes import uncovering_paths
 from swarmpy.model.mounts import normalize_path
 from swarmpy.model.network import HOST
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, MountType, UpdateOrder
-
-DATABASE_LABEL: Final = "swarmpy.image.database"
-"""The label of a service whose built image is based on a database. Its value is from `database_base`."""
-
-_DATABASES: Final = ("CASSANDRA", "INFLUXDB", "MARIADB", "MONGO", "MYSQL", "PG", "RABBITMQ", "REDIS", "VALKEY")
-"""The official image of each has its version in the environment variable `NAME_VERSION`."""
-
-_DATABASE_IMAGES: Final = {"postgres", "postgis", "pgvector", *(name.lower() for name in _DATABASES if name != "PG")}
 
 
 def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
@@ -65,22 +55,14 @@ def has_new_image_for_data(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool
     """
     if old_spec.task.container.image == new_spec.task.container.image:
         return False
-    return not _is_built(new_spec) or old_spec.labels.get(DATABASE_LABEL) != new_spec.labels.get(DATABASE_LABEL)
+    return not _is_built(new_spec) or database_versions(old_spec) != database_versions(new_spec)
 
 
 def is_database(spec: ServiceSpec) -> bool:
     """Return whether a service runs a well-known database server, which changes no other service's data."""
     container = spec.task.container
-    name = container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    is_known = DATABASE_LABEL in spec.labels or name in _DATABASE_IMAGES
     # The image also has the client, which a service without a volume may run instead.
-    return is_known and (not _is_stateless(spec) or not (container.command or container.args))
-
-
-def database_base(image_env: Iterable[str]) -> str:
-    """Return the database that an image is based on, such as `PG_VERSION=17.2`; usually empty."""
-    prefixes = tuple(f"{name}_VERSION=" for name in _DATABASES)
-    return " ".join(sorted({entry for entry in image_env if entry.startswith(prefixes)}))
+    return find_engine(spec) is not None and (not _is_stateless(spec) or not (container.command or container.args))
 
 
 def omitted_paths(spec: ServiceSpec) -> list[str]:

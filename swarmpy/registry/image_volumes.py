@@ -1,4 +1,4 @@
-"""Lookup of the volumes that an image declares, without pulling it."""
+"""Lookup of the volumes and the database that an image declares, without pulling it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import Any
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.engines import database_base
+from swarmpy.model.image import RegisteredImage
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.manifests import Index, decode
@@ -15,14 +17,16 @@ from swarmpy.registry.reference import Reference
 
 class _Settings(msgspec.Struct, frozen=True, rename="pascal"):
     volumes: dict[str, Any] | None = None
+    env: list[str] | None = None
+    cmd: list[str] | str | None = None
 
 
 class _Config(msgspec.Struct, frozen=True):
     config: _Settings | None = None
 
 
-async def fetch_volumes(registry: RegistryClient, name: Reference) -> tuple[str, ...]:
-    """Return the paths of an image's VOLUME instructions. Of several platforms, the first one for Linux is read.
+async def fetch_volumes(registry: RegistryClient, name: Reference) -> RegisteredImage:
+    """Return an image's `volumes` and `database`. Of several platforms, the first one for Linux is read.
 
     Raises:
         SwarmError: a request failed, or CORRUPT.
@@ -33,13 +37,14 @@ async def fetch_volumes(registry: RegistryClient, name: Reference) -> tuple[str,
     if isinstance(document, Index):
         entry = next((one for one in document.manifests if one.platform is None or one.platform.os == "linux"), None)
         if entry is None:
-            return ()
+            return RegisteredImage(name.familiar())
         found, raw = await registry.manifest(name.with_digest(entry.digest))
         document = decode(raw, found.media_type, where)
     if isinstance(document, Index):
         raise SwarmError(Code.NOT_SUPPORTED, f"{where} has an index within its index")
     try:
-        settings = lenient_json.decode(await registry.blob_bytes(name, document.config), _Config).config
+        settings = lenient_json.decode(await registry.blob_bytes(name, document.config), _Config).config or _Settings()
     except msgspec.MsgspecError as error:
         raise SwarmError(Code.CORRUPT, f"the configuration of {where} cannot be read: {error}") from error
-    return tuple(sorted(settings.volumes or ())) if settings else ()
+    database = database_base(settings.env or (), settings.cmd or ())
+    return RegisteredImage(name.familiar(), volumes=tuple(sorted(settings.volumes or ())), database=database)

@@ -8,17 +8,14 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry
 from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.model.engines import SERVER_MARKERS, is_changing_file
 from swarmpy.model.mounts import PLACEHOLDER_FILES
 from swarmpy.shipping.git_files import TrackedFiles, find_work_tree
 from swarmpy.units import human_bytes
-
-_DATA_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3", ".rdb", ".aof", ".log")
-_DATABASE_MARKERS: Final = ("PG_VERSION", "ibdata1", "WiredTiger")
-_SQLITE_HEADER: Final = b"SQLite format 3\0"
 
 
 class MutableDataError(SwarmError):
@@ -98,7 +95,7 @@ class Project:
         if path.is_dir():
             return self._read_directory(source)
         entry = _read_entry(*self._checked(_Found("", path, path.stat()), source))
-        if not source.read_only and _is_data(path.name, entry.data):
+        if not source.read_only and is_changing_file(path.name, entry.data):
             raise MutableDataError("looks like a file that the service changes")
         return SourceFiles([entry])
 
@@ -232,8 +229,8 @@ def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
     if not content:
         tracked = f"only {printable(min(files))}" if files else "no files"
         raise MutableDataError(f"is a directory in which Git tracks {tracked}")
-    data = [path for path in content if _is_data(names[path], files[path])]
-    if len(data) == len(content) or any(path in _DATABASE_MARKERS for path in data):
+    data = [path for path in content if is_changing_file(names[path], files[path])]
+    if len(data) == len(content) or any(path in SERVER_MARKERS for path in data):
         raise MutableDataError(f"is a directory of files that the service changes, such as {printable(data[0])}")
     if not data:
         return []
@@ -247,14 +244,6 @@ def _leaves_mount(entry: TreeEntry) -> bool:
 
 def _is_readme(name: str) -> bool:
     return name.lower().partition(".")[0] == "readme"
-
-
-def _is_data(name: str, content: bytes) -> bool:
-    """Return whether a file is plainly one that programs change. A `.db` file with text is a DNS zone."""
-    if name.endswith(".db") and content and b"\0" not in content:
-        return False
-    is_named_so = name.endswith(_DATA_SUFFIXES) or name in ("acme.json", *_DATABASE_MARKERS)
-    return is_named_so or content.startswith(_SQLITE_HEADER)
 
 
 def _is_below(relative: str, directories: Collection[str]) -> bool:

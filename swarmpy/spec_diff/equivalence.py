@@ -14,14 +14,20 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.constraints import normalize_constraint
+from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.kernel import capability_name
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, FileReference, NetworkAttachment, ServiceMode, ServiceSpec
-from swarmpy.model.update_defaults import DATABASE_LABEL
+from swarmpy.model.spec import (
+    IMAGE_LABEL,
+    STACK_LABEL,
+    ContainerSpec,
+    FileReference,
+    NetworkAttachment,
+    ServiceMode,
+    ServiceSpec,
+)
 from swarmpy.registry.reference import parse_reference
 
-IMAGE_LABEL: Final = "com.docker.stack.image"
-"""Label with the image name from the stack file. The Docker CLI skips digest resolution while it is unchanged."""
 _HINT_LABELS: Final = (IMAGE_LABEL, DATABASE_LABEL, GROUP_LABEL, START_NODES_LABEL)
 
 

@@ -16,11 +16,10 @@ from swarmpy.model.node import Node
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import can_run_on, shareable_mounts, sharing_services
-from swarmpy.model.spec import Mount, ServiceSpec
+from swarmpy.model.spec import IMAGE_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import FailureAction, UpdateOrder, VolumeAffinity
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.model.volume import LOCAL
-from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
 
 HEADINGS: Final = ("SERVICE", "KEEPS", "IF ITS NODE FAILS", "UPDATES")

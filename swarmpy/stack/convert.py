@@ -13,6 +13,7 @@ from typing import Final
 from swarmpy.errors import invalid
 from swarmpy.model import constraints
 from swarmpy.model.spec import (
+    IMAGE_LABEL,
     STACK_LABEL,
     EndpointSpec,
     Placement,
@@ -33,7 +34,6 @@ from swarmpy.model.states import (
 )
 from swarmpy.model.validate import validate_service
 from swarmpy.spec_diff.compose_keys import compose_key
-from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack import values
 from swarmpy.stack.builds import ComposeBuild, StackImage, group_builds, has_build, parse_builds, without_build_secrets
 from swarmpy.stack.configs_secrets import DATA_KINDS, StackConfigOrSecret, parse_data_declarations, used_data

@@ -11,9 +11,10 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from swarmpy.model.backup_policy import BackupMode
+from swarmpy.model.engines import is_scratch
 from swarmpy.model.image_volumes import (
     for_one_replica,
-    is_scratch,
+    inherited_paths,
     own_volumes,
     uncovering_paths,
     unnamed_data_paths,
@@ -33,7 +34,7 @@ def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decid
     has_dump = spec.backup is not None and spec.backup.mode is BackupMode.DUMP
     if not is_single_replica(spec) or (has_dump and nodes_decide):
         return spec
-    paths = set(own_volumes(deployed))
+    paths = set(inherited_paths(spec, own_volumes(deployed)))
     if spec.task.container.image != deployed.task.container.image:
         paths = {path for path in paths if not is_scratch(path)} - (
             uncovering_paths(spec.task) if nodes_decide else set()

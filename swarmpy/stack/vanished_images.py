@@ -7,12 +7,11 @@ from collections.abc import Iterable
 
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.spec import IMAGE_LABEL, STACK_LABEL, ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.model.task import Task
 from swarmpy.parsing.images import without_digest
-from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 
 
 def can_vanish(image: str) -> bool:

@@ -208,6 +208,43 @@ async def test_failed_import_into_an_image_volume_is_reported(project):
     assert "data_half_initialized" in {one.condition for one in await project.swarm.client.cluster.issues()}
 
 
+async def test_redis_that_had_no_volume_gets_its_last_dump_with_its_next_update(project):
+    server = b"#!/bin/sh\ntrap 'echo saved >>/data/dump.rdb; exit 0' TERM\ntouch /data/started\nsleep 1000 & wait\n"
+    files = [directory("data"), Entry("redis-server", server, 0o755)]
+    project.registry.add("library/redis", "8", busybox_image(files=files, Cmd=["/redis-server"]))
+    text = "services: {app: {image: 'redis:8', environment: [A=%d], deploy: {update_config: {monitor: 100ms}}}}"
+    arguments = ("-c", str(project.file), project.stack)
+    await project.cli("swarm", "update", "--defaults", "docker")  # so it has no volume, as if 0.6.0 had deployed it
+    project.file.write_text(text % 1)
+    await project.cli("stack", "deploy", *arguments)
+    await project.cli("swarm", "update", "--defaults", "safe")
+    await project.cli("stack", "deploy", *arguments)
+    await project.sh("until [ -e /data/started ]; do sleep 0.1; done")
+    assert (await project.service()).image_volumes == ()
+    project.file.write_text(text % 2)
+    assert "/data is carried over" in (await project.cli("stack", "plan", *arguments, check=False)).out
+    assert "Warning" not in (await project.cli("stack", "deploy", *arguments)).err
+    assert await project.sh("cat /data/dump.rdb") == "saved"
+
+
+async def test_node_rejects_postgresql_18_on_the_earlier_mount_before_the_old_task_stops(project):
+    for major, data in ((17, "data"), (18, "18/docker")):
+        files = [Entry("postgres", b"#!/bin/sh\ntrap 'exit 0' TERM\nsleep 1000 & wait\n", 0o755)]
+        image = busybox_image(files=files, Cmd=["/postgres"], Env=[f"PGDATA=/var/lib/postgresql/{data}"])
+        project.registry.add("acme/gis", str(major), image)
+    text = "{services: {app: {image: 'acme/gis:%d', volumes: ['db:/var/lib/postgresql/data'], %s}}, volumes: {db: }}"
+    name, quick = f"{project.stack}_app", "deploy: {update_config: {monitor: 100ms}}"
+    deploy = ("stack", "deploy", "-c", str(project.file), project.stack)
+    project.file.write_text(text % (17, quick))
+    await project.cli(*deploy)
+    (task,) = await project.swarm.running(name, 1)
+    project.file.write_text(text % (18, quick))
+    for command in (deploy, ("service", "update", "--image", "acme/gis:18", name)):
+        refused = await project.cli(*command, check=False)
+        assert refused.status == 1 and "change the mount's target" in refused.out + refused.err
+        assert [running.id for running in await project.swarm.running(name, 1)] == [task.id]
+
+
 @pytest.mark.needs("git-history")
 async def test_volumes_of_release_0_5_keep_their_data(registry, tmp_path):
     """That release names the volume of a single replica, and leaves those of several anonymous."""

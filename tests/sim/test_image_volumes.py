@@ -120,6 +120,21 @@ async def test_volume_of_release_0_5_goes_to_the_first_of_several_replicas(world
 
 
 @scenario
+async def test_redis_gets_its_volume_on_the_node_that_has_its_files(world):
+    redis = replace(app().task, container=replace(app().task.container, image="redis:8", args=()))
+    async with world.only(world.other):
+        await world.create(replace(app(), task=redis), APP)
+    await world.use(Defaults.SAFE)
+    await world.cluster.wait(30)
+    assert not world.cluster.service(APP).image_volumes
+    async with world.only(world.third):
+        await world.change(APP, task=replace(redis, container=replace(redis.container, env=("A=1",))))
+    await world.cluster.wait(60)
+    (task,) = world.cluster.serving(APP)
+    assert (task.node, task.volumes) == (world.other, [volume_name(STACK, APP, "/data")])
+
+
+@scenario
 async def test_nothing_is_stored_while_a_manager_is_of_the_last_release(world):
     (cluster,) = world.cluster.store.view().all(CLUSTERS)
     await world.change_row(CLUSTERS, cluster.id, feature_level=9)

@@ -19,9 +19,9 @@ from swarmpy.model.backup_policy import BackupMode
 from swarmpy.model.deploy_report import describe_changes
 from swarmpy.model.deploy_run import DeployEventKind
 from swarmpy.model.deploys import DeployResult
+from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.spec import Mount, NetworkAttachment, Placement, ServiceMode
 from swarmpy.model.states import ModeKind, MountType, TaskState
-from swarmpy.model.update_defaults import DATABASE_LABEL
 from swarmpy.model.volume_transfer import TransferStep
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.policy import PACKAGE, policy_of

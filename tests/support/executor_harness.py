@@ -155,7 +155,9 @@ class ExecutorHarness:
             teardown=self.ending,
             relief=relief,
             unsaved=self.unsaved,
-            image_volumes=ImageVolumes(catalog, self.rootfs, node_facts, self.containerd.tasks.list),
+            image_volumes=ImageVolumes(
+                catalog, self.rootfs, node_facts, self.containerd.tasks.list, tuple, relief.layer
+            ),
             refiller=VolumeRefiller(catalog, self.containerd, self.rootfs, ForkServerClient(), node_facts),
             directories=self.directories,
             logs=self.logs,

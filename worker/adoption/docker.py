@@ -15,11 +15,12 @@ from msgspec.structs import replace
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
 from swarmpy.model import adoption as model
+from swarmpy.model.engines import is_database_path
 from swarmpy.model.mounts import normalize_path
 from swarmpy.model.unsaved_files import with_path
 from swarmpy.model.volume import ANONYMOUS, LOCAL
 from swarmpy.worker.adoption import host
-from swarmpy.worker.executor.container.data_search import SearchRoot, find_data, is_database_path
+from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 
 if TYPE_CHECKING:
     from swarmpy.adoption.docker_engine import DockerEngine

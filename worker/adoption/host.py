@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES
 from swarmpy.linux import proc
 from swarmpy.model.adoption import PathContents
+from swarmpy.model.engines import THUMBNAIL_CACHE
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 
 VOLUME_DIRECTORIES: Final = (Path("/var/lib/docker/volumes"), Path("/var/lib/containers/storage/volumes"))
@@ -70,7 +71,7 @@ def find_databases(path: str) -> list[str]:
     source = Path(os.path.realpath(path))
     root = SearchRoot(source, f"/{source.name}" if source.is_file() else "/", since_ns=0)
     files = find_data([root], _MAX_SEARCHED_ENTRIES)
-    databases = (file.path for file in files if file.is_database and not file.path.endswith("/Thumbs.db"))
+    databases = (file.path for file in files if file.is_database and not file.path.endswith(f"/{THUMBNAIL_CACHE}"))
     shallow = (path[1:] for path in databases if path.count("/") <= _MAX_DEPTH)
     return list(dict.fromkeys(map(_text, itertools.islice(shallow, _MAX_DATABASES))))
 

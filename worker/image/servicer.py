@@ -178,7 +178,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
             found = await _without_retry(registry.resolve(name))
             pinned = name.with_digest(found.digest)
             platforms = await _without_retry(_fetch_platforms(registry, pinned)) if request.platforms else ()
-            volumes = await _without_retry(fetch_volumes(registry, pinned)) if request.volumes else ()
+            declared = await _without_retry(fetch_volumes(registry, pinned)) if request.volumes else None
             manifests = await _without_retry(fetch_manifests(registry, pinned)) if request.manifests else {}
         return pb.ResolveImageResponse(
             reference=replace(name, digest=found.digest).familiar(),
@@ -186,7 +186,8 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
             media_type=found.media_type,
             size_bytes=found.size,
             platforms=map(str, platforms),
-            volumes=volumes,
+            volumes=declared.volumes if declared else (),
+            database=declared.database if declared else "",
             manifests=manifests,
         )
 

@@ -31,8 +31,8 @@ import structlog
 from swarmpy.errors import SwarmError
 from swarmpy.files import sync_file_system, write_atomic
 from swarmpy.model.base import Model
+from swarmpy.model.engines import DATABASE_MARKERS, JOURNAL_SUFFIXES
 from swarmpy.trees import is_empty_directory, iter_names, remove_contents
-from swarmpy.worker.volume.database_files import DATABASE_MARKERS, JOURNAL_SUFFIXES
 from swarmpy.worker.volume.store import copy_metadata
 
 EMPTY_LISTING: Final = b"{}"

@@ -850,12 +850,15 @@ class ResolveImageResponse(_message.Message):
     PLATFORMS_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     MANIFESTS_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """with the digest, in its short form"""
     digest: _builtins.str
     media_type: _builtins.str
     size_bytes: _builtins.int
     """of the manifest or index"""
+    database: _builtins.str
+    """what the image's configuration says about its database; only with `volumes`"""
     @_builtins.property
     def platforms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """such as linux/arm/v7; only if requested"""
@@ -878,10 +881,11 @@ class ResolveImageResponse(_message.Message):
         platforms: _abc.Iterable[_builtins.str] | None = ...,
         volumes: _abc.Iterable[_builtins.str] | None = ...,
         manifests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        database: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "manifests", b"manifests", "media_type", b"media_type", "platforms", b"platforms", "reference", b"reference", "size_bytes", b"size_bytes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "digest", b"digest", "manifests", b"manifests", "media_type", b"media_type", "platforms", b"platforms", "reference", b"reference", "size_bytes", b"size_bytes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,6 +15,7 @@ from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.model import features
+from swarmpy.model.image import RegisteredImage
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.swarm_image import is_swarm_image
@@ -67,7 +68,7 @@ class ServiceImageResolver:
         self._uploads: dict[str, str] = {}
         self._lookups: dict[tuple[str, bool], str | SwarmError] = {}
         self._manifests: dict[str, Mapping[str, str]] = {}
-        self._volumes: dict[str, tuple[str, ...] | SwarmError] = {}
+        self._volumes: dict[str, RegisteredImage | SwarmError] = {}
         self._skipped: set[str] = set()
 
     async def resolve(self, spec: ServiceSpec, before: ServiceSpec | None = None) -> ServiceSpec:
@@ -239,14 +240,19 @@ class ServiceImageResolver:
                 f"Warning: cannot read the volumes of {without_digest(image)}, so only data in named volumes outlives "
                 f"its tasks: {found.message}"
             )
-        return found if isinstance(found, tuple) else ()
+        return found.volumes if isinstance(found, RegisteredImage) else ()
 
     async def predict_volumes(self, image: str) -> tuple[str, ...] | None:
         """Return the VOLUME paths that a node will find in an image; None if no registry says."""
         found = await self._cached_volumes(image)
-        return found if isinstance(found, tuple) else None
+        return found.volumes if isinstance(found, RegisteredImage) else None
 
-    async def _cached_volumes(self, image: str) -> tuple[str, ...] | SwarmError | None:
+    async def predict_database(self, image: str) -> str:
+        """Return an image's `database_base`; empty if no registry says."""
+        found = await self._cached_volumes(image)
+        return found.database if isinstance(found, RegisteredImage) else ""
+
+    async def _cached_volumes(self, image: str) -> RegisteredImage | SwarmError | None:
         if "@" not in image or is_swarm_image(image) or self._policy is ResolveImagePolicy.NEVER:
             return None
         if image not in self._volumes:
@@ -330,9 +336,9 @@ class ServiceImageResolver:
         async with self._local_registry(name, auth) as registry:
             return dataclasses.replace(name, digest=(await registry.resolve(name)).digest).familiar()
 
-    async def _query_volumes(self, image: str, auth: RegistryAuth | None) -> tuple[str, ...]:
+    async def _query_volumes(self, image: str, auth: RegistryAuth | None) -> RegisteredImage:
         if self._client.has_node:
-            return (await self._client.images.registered(image, auth=auth, volumes=True)).volumes
+            return await self._client.images.registered(image, auth=auth, volumes=True)
         from swarmpy.registry.image_volumes import fetch_volumes
         from swarmpy.registry.reference import parse_reference
 

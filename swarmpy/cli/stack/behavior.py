@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from swarmpy.cli.output.table import render
+from swarmpy.cli.stack.databases import new_engine_volumes
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.model import features
-from swarmpy.model.image_volumes import can_keep_volumes, unnamed_data_paths
+from swarmpy.model.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.service import Service
@@ -41,7 +42,7 @@ class StackBehavior:
     def __init__(
         self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
     ) -> None:
-        self._client, self._resolver, self._stack = client, resolver, request.name
+        self._client, self._cluster, self._resolver, self._stack = client, cluster, resolver, request.name
         self._is_safe = cluster.spec.has_safe_defaults and cluster.feature_level >= features.IMAGE_VOLUMES
         self._policies = {one.spec.name: one.pull_policy for one in request.whole or request.desired.services}
         self._nodes: Sequence[Node] = ()
@@ -78,7 +79,8 @@ class StackBehavior:
         return self._changed(self._expected, stored) if found else []
 
     async def _with_spec(self, deployed: Service | None, spec: ServiceSpec) -> Service:
-        image, paths = spec.task.container.image, set(deployed.image_volumes if deployed else ())
+        image, paths = spec.task.container.image, set(inherited_paths(spec, deployed.image_volumes if deployed else ()))
+        paths.update(new_engine_volumes(self._cluster, deployed, spec))
         is_reported = deployed is not None and all(
             one.task.container.image == image and can_keep_volumes(one) for one in (deployed.spec, spec)
         )

@@ -19,8 +19,8 @@ from swarmpy.cli.image.swarm_upload import (
 )
 from swarmpy.cli.rollout.status import format_seconds
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.engines import database_base
 from swarmpy.model.swarm_image import ImageBlob, image_name, repository
-from swarmpy.model.update_defaults import database_base
 from swarmpy.registry.platforms import Platform, host_platform, rank_platform
 from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage
 from swarmpy.shipping.copied_secrets import find_copies
@@ -100,9 +100,8 @@ class StackBuild:
             except SwarmError as error:
                 message = f"cannot upload {image.name}: {error.message}\n{_NOTHING_CHANGED}"
                 raise SwarmError(error.code, message, retryable=error.retryable, reason=error.reason) from error
-            database = database_base(
-                entry for one in built[image.name] for entry in one.config.settings.get("Env") or ()
-            )
+            settings = built[image.name][0].config.settings
+            database = database_base(settings.get("Env") or (), settings.get("Cmd") or ())
             results[image.name] = reference, placement_platforms(platforms[image.name], nodes), database
         return results
 

@@ -1,7 +1,4 @@
-"""The warning of a plan or a deploy that replaces tasks with a database outside any volume.
-
-It stops no deploy, even with `--strict`: the remedy is itself a deploy, and the node keeps the old task's files.
-"""
+"""What a plan or a deploy means for databases: mounts that hide their data, and data outside any volume."""
 
 from __future__ import annotations
 
@@ -9,22 +6,77 @@ import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, Problem, SwarmError
+from swarmpy.model import features
+from swarmpy.model.data_directory import DataDirectory, find_data_directory, find_problem, may_move_data
+from swarmpy.model.engines import DATABASE_LABEL, official_postgres_base
+from swarmpy.model.image_volumes import engine_volumes, inherited_paths, with_image_volumes
+from swarmpy.model.mounts import normalize_path
+from swarmpy.model.states import UpdateOrder
+from swarmpy.model.template import lasting_template
 from swarmpy.shipping.bind_mounts import abbreviate
 from swarmpy.spec_diff.diff import replaces_tasks
 from swarmpy.stack.plan import DeployAction, DeployStep
+from swarmpy.stack.refusals import deploy_error, locate
 
 if TYPE_CHECKING:
+    from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
     from swarmpy.model.unsaved_files import UnsavedDatabase
+    from swarmpy.stack.diagnostics import StackDiagnostic
+    from swarmpy.stack.order import StackService
+
+
+async def check_data_directories(
+    resolver: ServiceImageResolver, stack: str, services: Sequence[StackService], existing: Sequence[Service]
+) -> None:
+    """Raise if a PostgreSQL server would exit because of a mount, or miss its data. The images must be pinned."""
+
+    async def find(spec: ServiceSpec) -> DataDirectory | None:
+        base = spec.labels.get(DATABASE_LABEL) or await resolver.predict_database(spec.task.container.image)
+        return find_data_directory(spec.task, base or official_postgres_base(spec))
+
+    deployed, errors = {service.name: service for service in existing}, list["StackDiagnostic"]()
+    for service in services:
+        before = deployed.get(service.spec.name)
+        spec = with_image_volumes(service.spec, inherited_paths(service.spec, before.image_volumes if before else ()))
+        # The lookups count against a registry's rate limit, so other services and other changes are spared them.
+        if may_move_data(before.effective_spec if before else None, spec) and (new := await find(spec)):
+            problem = find_problem(spec.name, await find(before.effective_spec) if before else None, new)
+            errors += locate(service, [Problem("task.container.mounts", problem)] if problem else [])
+    if errors:
+        raise deploy_error("", stack, (), errors)
+
+
+def new_engine_volumes(cluster: Cluster, deployed: Service | None, spec: ServiceSpec) -> list[str]:
+    """Return the paths of the `engine_volumes` that the managers will add when a service gets this spec."""
+    is_supported = cluster.spec.has_safe_defaults and cluster.feature_level >= features.ENGINE_VOLUMES
+    if not is_supported or (deployed is not None and lasting_template(deployed.spec) == lasting_template(spec)):
+        return []
+    return [path for path in engine_volumes(spec) if deployed is None or path not in deployed.image_volumes]
+
+
+def carried_paths(cluster: Cluster, step: DeployStep) -> list[str]:
+    """Return the paths whose files an update moves from the old tasks into new volumes. They must stop first."""
+    if step.action is not DeployAction.UPDATE or not step.spec or step.spec.update.order is UpdateOrder.START_FIRST:
+        return []
+    old_mounts = step.service.spec.task.container.mounts if step.service else ()
+    mounted = {normalize_path(mount.target) for mount in old_mounts}
+    return [path for path in new_engine_volumes(cluster, step.service, step.spec) if path not in mounted]
 
 
 class UnsavedDatabases:
-    """The databases that one deploy leaves behind, as far as the nodes have reported them."""
+    """The databases that one deploy leaves behind, as far as the nodes have reported them.
 
-    def __init__(self, session: Session, client: Client, stack: str) -> None:
-        self._session, self._client, self._stack = session, client, stack
+    They stop no deploy, even with `--strict`: the remedy is itself a deploy, and the node keeps the old task's files.
+    """
+
+    def __init__(self, session: Session, client: Client, cluster: Cluster, stack: str) -> None:
+        self._session, self._client, self._cluster, self._stack = session, client, cluster, stack
         self._replaced: set[str] = set()
         self._before: Sequence[UnsavedDatabase] = ()
         self._lost: list[UnsavedDatabase] = []
@@ -36,7 +88,9 @@ class UnsavedDatabases:
             step.name for step in updates if step.service and step.spec and replaces_tasks(step.service.spec, step.spec)
         }
         self._before = await self._fetch()
-        self._lost = [database for database in self._before if not database.volume]
+        carried = {step.name: tuple(f"{path}/" for path in carried_paths(self._cluster, step)) for step in steps}
+        running = (database for database in self._before if not database.volume)
+        self._lost = [database for database in running if not database.path.startswith(carried[database.service])]
 
     async def look_after(self) -> None:
         """Add those that were found only when their task stopped, since a node searches about once a minute."""

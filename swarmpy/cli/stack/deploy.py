@@ -10,7 +10,7 @@ from swarmpy.cli.stack.behavior import StackBehavior, print_behaviors
 from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
-from swarmpy.cli.stack.databases import UnsavedDatabases
+from swarmpy.cli.stack.databases import UnsavedDatabases, check_data_directories
 from swarmpy.cli.stack.follower import DeployFollower
 from swarmpy.cli.stack.kept_images import KeptImages
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, unused_networks
@@ -43,7 +43,7 @@ class DeployCommand:
         self._cluster = cluster
         self._resolver = request.resolver_factory(client)
         self._behavior = StackBehavior(client, cluster, request, self._resolver)
-        self._databases = UnsavedDatabases(self._session, client, request.name)
+        self._databases = UnsavedDatabases(self._session, client, cluster, request.name)
         self._existing: Sequence[Service] = ()
         self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
@@ -130,6 +130,8 @@ class DeployCommand:
         completed = await apply_compose_defaults(
             client, self._cluster, resolver, await kept.apply(built, existing), existing
         )
+        if request.take_over is None:  # an adopted server has run with these mounts
+            await check_data_directories(resolver, request.name, completed.services, existing)
         completed = keep_deployed_protection(session, completed, existing)
         admitted = await admit_stack(
             session, client, request.name, completed, request.data, existing, resolver, prune=request.prune

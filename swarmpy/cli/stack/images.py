@@ -11,10 +11,10 @@ import msgspec
 
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.model import features
+from swarmpy.model.engines import DATABASE_LABEL
+from swarmpy.model.spec import IMAGE_LABEL
 from swarmpy.model.swarm_image import is_swarm_image, repository
-from swarmpy.model.update_defaults import DATABASE_LABEL
 from swarmpy.shipping.git import read_revision
-from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack.configs_secrets import SECRET
 from swarmpy.stack.files.paths import is_remote_context
 from swarmpy.stack.warning_format import join_words

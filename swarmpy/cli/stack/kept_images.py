@@ -13,10 +13,10 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model import features
 from swarmpy.model.issues import Condition
 from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.spec import IMAGE_LABEL
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.reference import is_from_tag, parse_reference
 from swarmpy.spec_diff.diff import replaces_tasks
-from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.pull_policy import is_official, keeps_digest
 from swarmpy.stack.vanished_images import can_vanish

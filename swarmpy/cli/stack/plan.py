@@ -12,7 +12,7 @@ from swarmpy.cli.stack.changes import PlannedChange
 from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
-from swarmpy.cli.stack.databases import UnsavedDatabases
+from swarmpy.cli.stack.databases import UnsavedDatabases, carried_paths, check_data_directories
 from swarmpy.cli.stack.kept_images import KeptImages
 from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
 from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, keep_deployed_protection
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
+    from swarmpy.model.cluster import Cluster
     from swarmpy.model.network import Network
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.behavior import ServiceBehavior
@@ -57,7 +58,7 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
     planned: list[PlannedChange] = []
     behaviors: list[ServiceBehavior] = []
 
-    async def work(client: Client) -> tuple[list[DeployStep], list[Network], list[tuple[str, str]]]:
+    async def work(client: Client) -> tuple[Cluster, list[DeployStep], list[Network], list[tuple[str, str]]]:
         resolver = request.resolver_factory(client)
         cluster = (await client.cluster.get()).cluster
         checked = await check_stack(session, client, cluster, request, resolver)
@@ -68,6 +69,7 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
         completed = await apply_compose_defaults(
             client, cluster, resolver, await kept.apply(with_images, existing), existing
         )
+        await check_data_directories(resolver, name, completed.services, existing)
         completed = keep_deployed_protection(session, completed, existing)
         built = {short for image in desired.images for short in image.services if checked.images.build}
         admitted = await admit_stack(
@@ -88,19 +90,19 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
         steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=prune, tasks=tasks))
         for warning in await data_warnings(client, steps):
             session.warn(f"Warning: {warning}")
-        databases = UnsavedDatabases(session, client, name)
+        databases = UnsavedDatabases(session, client, cluster, name)
         await databases.look_before(steps)
         databases.print_warnings()
         behaviors.extend(await StackBehavior(client, cluster, checked, resolver).predict(steps, existing))
-        return steps, networks, removed
+        return cluster, steps, networks, removed
 
-    steps, networks, removed = session.run(work)
+    cluster, steps, networks, removed = session.run(work)
     names = {network.id: network.name for network in networks}
     created = (one.name for one in request.desired.networks if one.name not in names.values())
     changes = [
         *(PlannedChange(DeployAction.CREATE, "network", name) for name in created),
         *planned,
-        *(change for step in steps for change in _service_change(step, names, show_values=show_values)),
+        *(change for step in steps for change in _service_change(cluster, step, names, show_values=show_values)),
         *(PlannedChange(DeployAction.REMOVE, kind, name) for kind, name in removed),
     ]
     return StackPlan(changes, steps, behaviors)
@@ -120,7 +122,9 @@ def _summary(steps: Sequence[DeployStep]) -> str:
     return f"Services: {', '.join([*parts, f'{count[DeployAction.KEEP] - exited} up to date'])}"
 
 
-def _service_change(step: DeployStep, networks: Mapping[str, str], *, show_values: bool) -> Iterator[PlannedChange]:
+def _service_change(
+    cluster: Cluster, step: DeployStep, networks: Mapping[str, str], *, show_values: bool
+) -> Iterator[PlannedChange]:
     match step:
         case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
             yield PlannedChange(step.action, "service", name, _describe_tasks(spec))
@@ -131,6 +135,9 @@ def _service_change(step: DeployStep, networks: Mapping[str, str], *, show_value
         case DeployStep(DeployAction.UPDATE, name, service, spec) if service is not None and spec is not None:
             replaces = replaces_tasks(service.spec, spec)
             effect = "its tasks are replaced" if replaces else "its tasks keep running"
+            effect += "".join(
+                f", and {path} is carried over into a new volume" for path in carried_paths(cluster, step)
+            )
             keys = diff_specs(service.spec, spec, networks, hide_values=not show_values)
             yield PlannedChange(step.action, "service", name, effect, replaces, keys)
 

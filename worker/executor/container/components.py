@@ -223,7 +223,9 @@ class ContainerSubsystem:
             teardown=self._make_teardown(networks, files, directories, logs, outputs, cgroups),
             relief=relief,
             unsaved=self.unsaved_files,
-            image_volumes=ImageVolumes(self.volume_catalog, self.rootfs, node, self.client.tasks.list),
+            image_volumes=ImageVolumes(
+                self.volume_catalog, self.rootfs, node, self.client.tasks.list, tasks, relief.layer
+            ),
             refiller=VolumeRefiller(self.volume_catalog, self.client, self.rootfs, processes, node),
             directories=directories,
             logs=logs,

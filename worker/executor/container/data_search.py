@@ -15,20 +15,20 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarmpy.worker.volume.database_files import DATABASE_MARKERS, JOURNAL_SUFFIXES
+from swarmpy.model.engines import (
+    DATABASE_MARKERS,
+    DATABASE_SUFFIXES,
+    JOURNAL_SUFFIXES,
+    SQLITE_HEADER,
+    is_disposable_directory,
+    is_disposable_file,
+    is_in_disposable,
+)
 
 MAX_DEPTH: Final = 64
 MAX_PATH_BYTES: Final = 2048
 """Longer paths of directories are skipped, since the files in them might have no valid path on the node."""
 
-_DISPOSABLE_PATHS: Final = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/", "/var/lib/dnf/", "/var/lib/rpm/")
-_DISPOSABLE_DIRECTORIES: Final = frozenset(
-    {"log", "logs", "tmp", "temp", "caches", "__pycache__", "node_modules", ".npm", ".pki", ".venv", ".next"}
-)
-_CACHE_SUFFIXES: Final = ("/cache", ".cache", "_cache", "-cache")
-_DISPOSABLE_SUFFIXES: Final = (".log", ".pid", ".pyc", ".tmp", ".cache", "-shm", "nohup.out")
-_DATABASE_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3", ".duckdb", ".mdb", ".rdb", ".aof")
-_SQLITE_HEADER: Final = b"SQLite format 3\0"
 _SQLITE_MIN_PAGE_BYTES: Final = 512
 _CHANGED_MEANWHILE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
@@ -73,31 +73,15 @@ def _search_root(root: SearchRoot) -> Iterator[DataFile | None]:
     directory = f"{root.target.rstrip('/')}/"
     if root.source.is_file():
         directory = f"{posixpath.dirname(root.target).rstrip('/')}/"
-        is_data = root.is_written(root.source.stat()) and not root.target.endswith(_DISPOSABLE_SUFFIXES)
-        if is_data and not _is_in_disposable(directory):
-            yield DataFile(root, root.target, root.target.endswith(_DATABASE_SUFFIXES))
-    elif not _is_in_disposable(directory):
+        is_data = root.is_written(root.source.stat()) and not is_disposable_file(posixpath.basename(root.target))
+        if is_data and not is_in_disposable(directory):
+            yield DataFile(root, root.target, root.target.endswith(DATABASE_SUFFIXES))
+    elif not is_in_disposable(directory):
         yield from _search_directory(root, None, str(root.source), directory)
 
 
 def is_within_limits(directory: str) -> bool:
     return directory.count("/") <= MAX_DEPTH and len(os.fsencode(directory)) <= MAX_PATH_BYTES
-
-
-def is_database_path(path: str) -> bool:
-    """Return whether a container's file is a database, as far as its path shows."""
-    is_named_so = posixpath.basename(path) in DATABASE_MARKERS or path.endswith(_DATABASE_SUFFIXES)
-    return is_named_so and not _is_in_disposable(path)
-
-
-def _is_in_disposable(directory: str) -> bool:
-    return any(_is_disposable(directory[: end + 1]) for end, char in enumerate(directory) if char == "/")
-
-
-def _is_disposable(directory: str) -> bool:
-    path = directory[:-1].lower()
-    is_named_so = path.rpartition("/")[2] in _DISPOSABLE_DIRECTORIES or path.endswith(_CACHE_SUFFIXES)
-    return is_named_so or directory in _DISPOSABLE_PATHS
 
 
 def _search_directory(root: SearchRoot, parent: int | None, name: str, directory: str) -> Iterator[DataFile | None]:
@@ -115,7 +99,7 @@ def _search_directory(root: SearchRoot, parent: int | None, name: str, directory
             if entry.is_dir(follow_symlinks=False):
                 yield None
                 below = f"{directory}{entry.name}/"
-                if not _is_disposable(below) and is_within_limits(below):
+                if not is_disposable_directory(below) and is_within_limits(below):
                     yield from _search_directory(root, descriptor, entry.name, below)
                 continue
             try:
@@ -133,12 +117,11 @@ def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory:
         return DataFile(root, directory, is_database=True)
     if name.endswith(JOURNAL_SUFFIXES):  # it may have all the writes so far
         database = next(name.removesuffix(one) for one in JOURNAL_SUFFIXES if name.endswith(one))
-        if database.endswith(_DATABASE_SUFFIXES) or _is_sqlite(parent, database):
+        if database.endswith(DATABASE_SUFFIXES) or _is_sqlite(parent, database):
             return DataFile(root, directory + database, is_database=True)
-    if name.endswith(_DATABASE_SUFFIXES) or (info.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and _is_sqlite(parent, name)):
+    if name.endswith(DATABASE_SUFFIXES) or (info.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and _is_sqlite(parent, name)):
         return DataFile(root, directory + name, is_database=True)
-    is_disposable = name.endswith(_DISPOSABLE_SUFFIXES) or ".log." in name
-    is_data = (root.is_sent or root.is_for_data) and not is_disposable
+    is_data = (root.is_sent or root.is_for_data) and not is_disposable_file(name)
     return DataFile(root, directory + name, is_database=False) if is_data else None
 
 
@@ -151,7 +134,7 @@ def _is_sqlite(parent: int, name: str) -> bool:
         if not stat.S_ISREG(os.fstat(pinned).st_mode):
             return False
         with Path(f"/proc/self/fd/{pinned}").open("rb", buffering=0) as file:
-            return file.read(len(_SQLITE_HEADER)) == _SQLITE_HEADER
+            return file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
     finally:
         os.close(pinned)
 

@@ -251,6 +251,7 @@ class ContainerExecutor:
         tty = assignment.version.task.container.tty
         await self._outputs.hold(task_id)
         root = self._roots.pop(task_id, None) or await self._images.mounts(task_id)
+        await self._image_volumes.take_over(assignment, self._files(task_id))
         hidden_files = await self._refiller.refill(assignment, self._files(task_id), root)
         async with self._start_semaphore.acquire():
             try:
@@ -418,6 +419,7 @@ class ContainerExecutor:
         with self._unsaved.announce_rescue(assignment):
             await self._teardown.release(assignment.id)
             await self._aborted_starts.ensure_rolled_back(assignment.id)
+            await self._image_volumes.carry_over(assignment, self._files(assignment.id))
             await self._unsaved.rescue(assignment)
         if writable_archives(assignment.version.task.container):
             await run_tree_operation(self._files(assignment.id).sent.delete)

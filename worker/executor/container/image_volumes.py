@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -11,19 +11,25 @@ from typing import Final
 import structlog
 
 from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.files import sync_file_system, write_atomic
+from swarmpy.model.data_directory import find_data_directory, find_old_mount
+from swarmpy.model.engines import POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths
 from swarmpy.model.mounts import PLACEHOLDER_FILES, normalize_path
 from swarmpy.model.spec import Mount
 from swarmpy.model.volume_transfer import replaced_name
-from swarmpy.trees import iter_names
+from swarmpy.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd import types
 from swarmpy.worker.containerd.task_list import ListProcesses
+from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
+from swarmpy.worker.executor.container.rescued_volumes import link_tree
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
+from swarmpy.worker.executor.directories import disk_error
 from swarmpy.worker.executor.protocol import MissingImageVolumesError
 from swarmpy.worker.image.types import Image
 from swarmpy.worker.machine.node import NodeInfoForTasks
@@ -44,7 +50,11 @@ class ImageVolumes:
         rootfs: RootfsAccess,
         node: Callable[[], NodeInfoForTasks],
         processes: ListProcesses,
+        tasks: Callable[[], Iterable[Assignment]],
+        layer: Callable[[str], Awaitable[Sequence[Path]]],
     ) -> None:
+        """`tasks` returns the node's tasks, and `layer` the directories with the own files of a task's container."""
+        self._tasks, self._layer = tasks, layer
         self._catalog, self._rootfs, self._node, self._processes = catalog, rootfs, node, processes
 
     async def unnamed_paths(self, task: Assignment, image_volumes: Iterable[str], root: _Root) -> tuple[str, ...]:
@@ -56,8 +66,22 @@ class ImageVolumes:
 
     async def require_names(self, task: Assignment, image: Image, root: _Root) -> None:
         """Raise MissingImageVolumesError if the leader must name some of a task's volumes first."""
+        await self._check_data_directory(task, image, root)  # first, so that a refused image adds no volume
         if task.reports_image_volumes and (paths := await self.unnamed_paths(task, image.config.volumes, root)):
             raise MissingImageVolumesError(paths)
+
+    async def _check_data_directory(self, task: Assignment, image: Image, root: _Root) -> None:
+        """Reject a service task whose PostgreSQL would exit because of a mount. Its predecessor is still running.
+
+        The server may work if the new path is mounted too, or with an early image of 18, whose old path is a link.
+        """
+        directory = find_data_directory(task.version.task, database_base(image.config.env, image.config.cmd or ()))
+        if task.local or directory is None or POSTGRES_HOME in directory.mounts:
+            return
+        if (problem := find_old_mount(directory)) and not await self._rootfs.run_in_thread(
+            self._rootfs.for_mounts(root), Path(POSTGRES_OLD_DATA).is_symlink
+        ):
+            raise precondition(problem)
 
     async def adopt_running(self, task: Assignment, files: ContainerFiles) -> list[str]:
         """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.
@@ -65,6 +89,8 @@ class ImageVolumes:
         An earlier volume of that name is kept under another. If a successor is using it, the task's own volume is left
         to `adopt_stopped`. Return the new names, including those that an earlier call has given.
         """
+        for mount, name in self._unmounted(task, files):  # a claim on a volume that does not exist would be void
+            await asyncio.to_thread(self._catalog.local.ensure, name, labels=mount.labels)
         names = []
         for mount, anonymous, name in self._renames(task):
             marker = files.renamed_marker(anonymous)
@@ -88,6 +114,46 @@ class ImageVolumes:
                     free_name = replaced_name(name, task.id) if await self._exists(name) else name
                     await self._rename(task, mount, anonymous, free_name)
 
+    async def take_over(self, task: Assignment, files: ContainerFiles) -> None:
+        """Carry over the files of a starting task's stopped predecessors, which may not have been released yet."""
+        if not any(mount.target in UNDECLARED_PATHS for mount, _, _ in self._renames(task)):
+            return
+        for old in list(self._tasks()):
+            is_predecessor = (old.service_id, old.slot) == (task.service_id, task.slot) and old.id != task.id
+            if is_predecessor and self._unmounted(old, files.for_task(old.id)):
+                running = {
+                    row.container_id for row in await self._processes() if row.status is not ProcessStatus.STOPPED
+                }
+                if old.must_stop and old.id not in running:
+                    await self.carry_over(old, files.for_task(old.id))
+
+    async def carry_over(self, task: Assignment, files: ContainerFiles) -> None:
+        """Move a stopped task's own files into the image volume that its version has got since its start.
+
+        A volume that has other files or is in use stays as it is, and the task's files are rescued instead.
+        """
+        store = self._catalog.local
+        for mount, name in self._unmounted(task, files):
+            async with self._catalog.lock(name):
+                volume = await asyncio.to_thread(store.ensure, name, labels=mount.labels)
+                if not (marker := files.renamed_marker(name)).exists():
+                    if not store.is_empty(name) or await self._catalog.running_users(name, self._processes):
+                        continue
+                    await asyncio.to_thread(_mark, marker)
+                for layer in await self._layer(task.id):
+                    source = layer / mount.target.lstrip("/")
+                    await run_to_completion(run_tree_operation(_move_files, source, store.data_dir(name)))
+                # The successor has not written these files, so its failure must not make them half initialized.
+                await asyncio.to_thread(store.replace_first_start, name, volume.first_start, None)
+
+    def _unmounted(self, task: Assignment, files: ContainerFiles) -> list[tuple[Mount, str]]:
+        """Return the `engine_volumes` of a task's version that its container does not have, with their names."""
+        volumes = [(mount, name) for mount, _, name in self._renames(task) if mount.target in UNDECLARED_PATHS]
+        if not volumes or (spec := files.spec()) is None:
+            return []
+        mounted = {mount["destination"] for mount in spec.get("mounts", ())}
+        return [(mount, name) for mount, name in volumes if mount.target not in mounted]
+
     def _renames(self, task: Assignment) -> Iterator[tuple[Mount, str, str]]:
         """Yield each image volume of a task, with its anonymous name and its permanent one."""
         mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
@@ -103,6 +169,17 @@ class ImageVolumes:
             asyncio.to_thread(self._catalog.local.give_name, anonymous, name, mount.labels, displaced)
         )
         _log.info("anonymous_volume_named", task=task.id, volume=name)
+
+
+def _move_files(source: Path, data_dir: Path) -> None:
+    if source.is_symlink() or not source.is_dir():
+        return
+    try:
+        link_tree(source, data_dir)
+        sync_file_system(data_dir)
+        remove_tree(source)
+    except OSError as error:
+        raise disk_error(data_dir, error) from error
 
 
 def _mark(marker: Path) -> None:

@@ -94,7 +94,7 @@ def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile])
         for path in with_journals(one):
             source, relative = one.root.host_path(path), Path(posixpath.relpath(path, base))
             if os.path.lexists(source) and _create_parents(data_dir, relative, source, one.root.source):
-                size_bytes += _link_tree(source, data_dir / relative)
+                size_bytes += link_tree(source, data_dir / relative)
     sync_file_system(data_dir)
     record = msgspec.structs.replace(rescue, size_bytes=size_bytes)
     write_atomic(data_dir.with_name(_RECORD_FILE), msgspec.json.encode(record))
@@ -118,14 +118,14 @@ def _create_directory(path: Path) -> bool:
     return stat.S_ISDIR(path.lstat().st_mode)
 
 
-def _link_tree(source: Path, target: Path) -> int:
+def link_tree(source: Path, target: Path) -> int:
     """Hard-link a file or the files of a directory, which takes no space, or else copy them. Return their size."""
     info = source.lstat()
     if stat.S_ISDIR(info.st_mode):
         if not is_within_limits(str(target)) or not _create_directory(target):
             return 0
         _copy_owner_and_mode(target, info)
-        return sum(_link_tree(source / name, target / name) for name in iter_names(source))
+        return sum(link_tree(source / name, target / name) for name in iter_names(source))
     if not os.path.lexists(target) and (stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode)):
         try:
             os.link(source, target, follow_symlinks=False)

@@ -24,8 +24,8 @@ from msgspec.structs import replace
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.engines import is_scratch
 from swarmpy.model.helper_services import helped_name, is_helper
-from swarmpy.model.image_volumes import is_scratch
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import VolumeAffinity

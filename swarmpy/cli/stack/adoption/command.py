@@ -125,7 +125,8 @@ class _Adoption:
             paths=tuple(bind.source for bind in binds if not bind.mount.read_only),
         )
         self._project = await client.on_node(node.id).adoptions.inspect(query)
-        plan = self._plan = plan_adoption(local, self._project, node, stored)
+        level = (await client.cluster.get()).cluster.feature_level
+        plan = self._plan = plan_adoption(local, self._project, node, stored, level)
         self._record = plan.adoption
         survey = await client.adoptions.survey(model.SurveyQuery(stack, volumes=dict.fromkeys(plan.copies, ())))
         plan.errors += (

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from swarmpy.errors import Code, Problem, SwarmError, precondition
 from swarmpy.model import features
 from swarmpy.model.adoption import Adoption, DockerObject, Survey, SurveyQuery
-from swarmpy.model.image_volumes import is_scratch, volume_name
+from swarmpy.model.engines import is_scratch
+from swarmpy.model.image_volumes import volume_name
 from swarmpy.model.mounts import is_on_one_node, normalize_path
 from swarmpy.model.shared_volumes import can_run_on
 from swarmpy.model.states import MountType, Runtime

@@ -12,8 +12,8 @@ from swarmpy.cli.image.swarm_upload import documents_of, send, temporary_directo
 from swarmpy.cli.stack.adoption import kept
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model import adoption as model
+from swarmpy.model.engines import database_base
 from swarmpy.model.swarm_image import image_name
-from swarmpy.model.update_defaults import database_base
 from swarmpy.registry.reference import parse_reference
 from swarmpy.shipping.archives import read_archive
 

@@ -14,11 +14,11 @@ import msgspec
 from swarmpy.cli.service.images import with_image
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model import features
+from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.swarm_image import is_swarm_image
-from swarmpy.model.update_defaults import DATABASE_LABEL
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.shipping.project_files import printable
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -15,7 +15,9 @@ from swarmpy.cli.stack.adoption.bind_data import data_reason, frozen_code_error
 from swarmpy.cli.stack.adoption.guards import docker_names
 from swarmpy.cli.stack.adoption.kept import path_key, with_volumes
 from swarmpy.model import adoption as model
-from swarmpy.model.image_volumes import can_keep_volumes, is_scratch, volume_name
+from swarmpy.model import features
+from swarmpy.model.engines import DATABASE_STOP_S, find_engine, is_scratch
+from swarmpy.model.image_volumes import can_keep_volumes, engine_volumes, volume_name
 from swarmpy.model.mounts import is_on_one_node, normalize_path
 from swarmpy.model.shared_volumes import can_run_on, peak_tasks
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
@@ -29,9 +31,6 @@ from swarmpy.stack.warning_format import join_words
 if TYPE_CHECKING:
     from swarmpy.cli.stack.adoption.local_project import LocalProject
     from swarmpy.model.node import Node
-
-_DATABASE_STOP_S: Final = 60
-"""The minimum stop timeout of a database. Redis loses its latest writes if it is killed while it saves them."""
 
 
 @dataclass
@@ -51,16 +50,24 @@ class AdoptionPlan:
 
 
 def plan_adoption(
-    local: LocalProject, project: model.ComposeProject, node: Node, stored: model.Adoption | None
+    local: LocalProject,
+    project: model.ComposeProject,
+    node: Node,
+    stored: model.Adoption | None,
+    level: int = features.LEVEL,
 ) -> AdoptionPlan:
-    """Match a stack with a project's containers, by service and mount point. `stored` is from an earlier attempt."""
-    return _Planner(local, project, node, stored).plan()
+    """Match a stack with a project's containers, by service and mount point.
+
+    `stored` is from an earlier attempt, and `level` is the swarm's feature level.
+    """
+    return _Planner(local, project, node, stored, level).plan()
 
 
 class _Planner:
     def __init__(
-        self, local: LocalProject, project: model.ComposeProject, node: Node, stored: model.Adoption | None
+        self, local: LocalProject, project: model.ComposeProject, node: Node, stored: model.Adoption | None, level: int
     ) -> None:
+        self._has_engine_volumes = level >= features.ENGINE_VOLUMES
         self._local, self._project, self._node, self._stored = local, project, node, stored
         self._plan = AdoptionPlan(model.Adoption(local.stack, project.name, node.id, stored.version if stored else 0))
         self._image_volumes: dict[tuple[str, int], list[str]] = {}
@@ -125,7 +132,7 @@ class _Planner:
         timeouts_s = {service.short: _stop_timeout_s(service.spec) for service in self._local.services}
         for container in self._project.containers:
             rank = ranks.get(container.service, 0)
-            timeout_s = timeouts_s.get(container.service, _DATABASE_STOP_S)
+            timeout_s = timeouts_s.get(container.service, DATABASE_STOP_S)
             old = model.OldContainer(
                 container.id, container.name, rank, False, container.restart, container.max_restarts, timeout_s
             )
@@ -166,6 +173,14 @@ class _Planner:
                 self._plan.errors.append(
                     f"container {container.name} has {old.volume or old.source} at {old.target}, but the file does "
                     "not: pass all of the project's files with -c, including any override file"
+                )
+        for path in engine_volumes(service.spec) if self._has_engine_volumes else ():
+            if slot <= max(peak_tasks(service.spec), 1) and not any(old.target == path for old in container.mounts):
+                name = self._add_image_volume(service, slot, path)
+                labels = {STACK_LABEL: self._local.stack}
+                self._add(model.DataCopy(name, path, labels, container.id), f"{path} of {container.name}")
+                container = replace(
+                    container, own_data=tuple(file for file in container.own_data if not file.startswith(f"{path}/"))
                 )
         self._plan_new_volumes(container, mounts)
         if slot == 1:
@@ -221,9 +236,13 @@ class _Planner:
         if not can_keep_volumes(spec) or slot > max(peak_tasks(spec), 1) or not volume.is_plain:
             self._plan.warnings.append(f"{what}.{slot} is NOT copied, as no replica would keep it: give it a name")
             return
-        name = volume_name(self._local.stack, spec.name, old.target) + (f"-{slot}" if slot > 1 else "")
-        self._image_volumes.setdefault((service.short, slot), []).append(name)
+        name = self._add_image_volume(service, slot, old.target)
         self._add(model.DataCopy(name, volume.path, {STACK_LABEL: self._local.stack}), what)
+
+    def _add_image_volume(self, service: StackService, slot: int, path: str) -> str:
+        name = volume_name(self._local.stack, service.spec.name, path) + (f"-{slot}" if slot > 1 else "")
+        self._image_volumes.setdefault((service.short, slot), []).append(name)
+        return name
 
     def _plan_named(self, new: Mount, docker_name: str, source: str) -> None:
         volume = self._project.volumes.get(docker_name)
@@ -366,7 +385,8 @@ def _parse_env(env: Iterable[str]) -> dict[str, str]:
 
 
 def _stop_timeout_s(spec: ServiceSpec) -> int:
-    return max(math.ceil(spec.task.container.stop_grace_period_s), _DATABASE_STOP_S if is_database(spec) else 0)
+    engine = find_engine(spec) if is_database(spec) else None
+    return max(math.ceil(spec.task.container.stop_grace_period_s), engine.stop_s if engine else 0)
 
 
 def _is_plain_volume(mount: Mount) -> bool:

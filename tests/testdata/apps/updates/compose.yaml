@@ -8,7 +8,7 @@ services:
       db: {condition: service_healthy}
 
   db:
-    image: postgres:15
+    image: postgres:17
     environment: {POSTGRES_PASSWORD: secret}
     volumes: ["data:/var/lib/postgresql/data"]
     healthcheck: {test: pg_isready -h 127.0.0.1, interval: 10s, start_period: 10m, start_interval: 1s}

@@ -17,9 +17,10 @@ from swarmpy.docker_json.extension_fields import mark_omitted_settings, without_
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import service_document
 from swarmpy.docker_json.service_request import parse_service_request
+from swarmpy.model.engines import DATABASE_LABEL, database_base
 from swarmpy.model.service import Service
 from swarmpy.model.states import enum_name
-from swarmpy.model.update_defaults import DATABASE_LABEL, database_base, has_new_image_for_data
+from swarmpy.model.update_defaults import has_new_image_for_data
 from swarmpy.spec_diff.diff import diff_specs
 from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.convert import convert

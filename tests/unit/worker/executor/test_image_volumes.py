@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from swarmpy.model.image_volumes import add_image_volumes, volume_name
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import TaskState
 from swarmpy.model.volume_transfer import replaced_name
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
-from swarmpy.worker.volume.store import anonymous_name
+from swarmpy.worker.volume.store import FirstStart, anonymous_name
 from tests.support.container_tasks import task
 from tests.support.executor_harness import FakeRootfs, node_facts
 from tests.support.volume_node import VolumeNode
@@ -25,7 +26,10 @@ def upgraded_task():
 
 
 def image_volumes(node, directory):
-    return ImageVolumes(node.catalog, FakeRootfs(directory), node_facts, node.processes)
+    async def layer(task_id):
+        return [directory / "layer"]
+
+    return ImageVolumes(node.catalog, FakeRootfs(directory), node_facts, node.processes, lambda: node.tasks, layer)
 
 
 async def adopt(node, directory):
@@ -64,3 +68,42 @@ async def test_a_stopped_task_keeps_its_data_without_displacing_another_volume(t
         (node.volumes.data_dir(name) / "origin").write_text(name)
     await image_volumes(node, tmp_path).adopt_stopped(upgraded_task())
     assert {name: (node.volumes.data_dir(name) / "origin").read_text() for name in origins} == origins
+
+
+def without_the_volume(node, directory):
+    """Give the node a stopped task whose container had /data in its own layer, and return the task's files."""
+    node.tasks.append(replace(upgraded_task(), desired_state=TaskState.SHUTDOWN))
+    files = ContainerFiles(directory / "one")
+    files.root.mkdir(parents=True)
+    files.save_spec({"mounts": []})
+    (directory / "layer/data/log").mkdir(parents=True)
+    (directory / "layer/data/log/1.aof").write_text("rows")
+    return files
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_a_successor_gets_the_files_of_a_stopped_task_before_its_release(tmp_path, is_running):
+    node = VolumeNode(tmp_path)
+    files = without_the_volume(node, tmp_path)
+    node.running = {"one"} if is_running else set()
+    node.volumes.ensure(NAME)
+    node.volumes.replace_first_start(NAME, None, FirstStart("two"))
+    for _ in range(2):
+        await image_volumes(node, tmp_path).take_over(replace(upgraded_task(), id="two"), files.for_task("two"))
+    assert (node.volumes.data_dir(NAME) / "log/1.aof").exists() != is_running
+    assert (tmp_path / "layer/data").exists() == is_running == bool(node.volumes.get(NAME).first_start)
+
+
+@pytest.mark.parametrize("obstacle", ["files", "user", "link"])
+async def test_a_task_keeps_its_files_if_they_cannot_be_carried_over_safely(tmp_path, obstacle):
+    node = VolumeNode(tmp_path)
+    files = without_the_volume(node, tmp_path)
+    node.volumes.ensure(NAME)
+    if obstacle == "files":
+        (node.volumes.data_dir(NAME) / "dump.rdb").touch()
+    elif obstacle == "user":
+        node.add_user("successor", NAME, is_running=True)
+    else:
+        (tmp_path / "layer/data").symlink_to((tmp_path / "layer/data").rename(tmp_path / "host"))
+    await image_volumes(node, tmp_path).carry_over(upgraded_task(), files)
+    assert (tmp_path / "layer/data/log/1.aof").exists() and not (node.volumes.data_dir(NAME) / "log").exists()

@@ -1,5 +1,6 @@
 #!/bin/bash
 # An empty data directory is initialized, and gets the init scripts from a server that does not listen on TCP.
+# From version 18 on, it refuses to start beside another version's data, or with a mount at the earlier path.
 set -e
 shopt -s nullglob
 [[ $1 != -* ]] || set -- postgres "$@"
@@ -9,6 +10,12 @@ if ((UID == 0)); then
     exec gosu postgres "$0" "$@"
 fi
 if [[ ! -s $PGDATA/PG_VERSION ]]; then
+    if [[ $PGDATA == "/var/lib/postgresql/$PG_MAJOR/docker" ]]; then
+        for other in /var/lib/postgresql{,/data,/*/docker}; do
+            [[ ! -s $other/PG_VERSION ]] || { echo "Error: $other has another version's data" >&2; exit 1; }
+        done
+        ! grep -q ' /var/lib/postgresql/data ' /proc/self/mountinfo || { echo "Error: unused mount" >&2; exit 1; }
+    fi
     export POSTGRES_USER=${POSTGRES_USER:-postgres}
     export POSTGRES_DB=${POSTGRES_DB:-$POSTGRES_USER}
     [[ -z $POSTGRES_PASSWORD_FILE ]] || POSTGRES_PASSWORD=$(<"$POSTGRES_PASSWORD_FILE")

@@ -1,6 +1,6 @@
 services:
   redis:
-    image: redis:7
+    image: redis:8
     restart: always
     command: redis-server --appendonly yes
     ports:

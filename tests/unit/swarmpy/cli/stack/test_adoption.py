@@ -62,6 +62,13 @@ def test_volumes_are_matched_by_mount_point_then_by_name():
     assert (replicas, found.errors) == ([("blog_db", "0123", 2), ("blog_web", "", 1)], [])
 
 
+def test_redis_without_a_volume_has_its_own_files_copied():
+    found = plan("{db: {image: redis}}", container(image="redis", own_data=("/data/dump.rdb",)))
+    (copy,) = found.copies.values()
+    assert (copy.source, copy.container_id, found.warnings) == ("/data", "db", [])
+    assert [replica.volumes for replica in found.adoption.replicas] == [(copy.volume,)]
+
+
 @pytest.mark.parametrize(
     ("source", "contents", "sent", "is_copied"),
     [

@@ -1,0 +1,107 @@
+"""The checks that PostgreSQL will find its data, whose path changed with version 18. Pure.
+
+    image       data directory (PGDATA)         VOLUME
+    up to 17    /var/lib/postgresql/data        /var/lib/postgresql/data
+    from 18     /var/lib/postgresql/18/docker   /var/lib/postgresql
+
+Version 18 exits if anything is mounted at the old path. It also exits if it finds the files of 17 at the top of its
+`VOLUME`. That is allowed, because it is the step of an upgrade in which a restore replaces those files.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from typing import Final, NamedTuple
+
+from swarmpy.model.engines import POSTGRES, POSTGRES_HOME, POSTGRES_OLD_DATA
+from swarmpy.model.image_volumes import is_image_volume
+from swarmpy.model.mounts import normalize_path
+from swarmpy.model.spec import Mount, ServiceSpec, TaskSpec
+
+_VERSIONED: Final = r"\d+/docker"
+_UPGRADE: Final = "a new major version also needs its data as a dump: see `Updating an application` in the guide"
+
+
+class DataDirectory(NamedTuple):
+    """A server's data directory. `default` is the image's PGDATA, and `mounts` are the task's, by path."""
+
+    path: str
+    default: str
+    mounts: dict[str, Mount]
+
+    @property
+    def is_versioned(self) -> bool:
+        return re.fullmatch(f"{POSTGRES_HOME}/{_VERSIONED}", self.path) is not None
+
+    @property
+    def location(self) -> tuple[str, str]:
+        """The named volume or host directory that has the data, or an empty string, and the path within it."""
+        own_volume = [POSTGRES_OLD_DATA] if self.default == POSTGRES_OLD_DATA else []
+        around = (target for target in (*self.mounts, *own_volume) if f"{self.path}/".startswith(f"{target}/"))
+        target = max(around, key=len, default="/")
+        return self.mounts[target].source if target in self.mounts else "", posixpath.relpath(self.path, target)
+
+
+def may_move_data(old: ServiceSpec | None, new: ServiceSpec) -> bool:
+    """Return whether a service with PostgreSQL's mounts or with PGDATA is new, or changes those or its image."""
+
+    def settings(spec: ServiceSpec) -> set[str]:
+        container = spec.task.container
+        mounts = (f"{normalize_path(mount.target)}:{mount.source}" for mount in container.mounts)
+        return {container.image, *mounts, *(entry for entry in container.env if entry.startswith("PGDATA="))}
+
+    before, after = settings(old) if old else set(), settings(new)
+    return before != after and any(entry.startswith((POSTGRES_HOME, "PGDATA=")) for entry in before | after)
+
+
+def find_data_directory(task: TaskSpec, base: str) -> DataDirectory | None:
+    """Return the data directory of a task that runs a PostgreSQL server. `base` is its image's `database_base`."""
+    container = task.container
+    image, own = (dict(entry.partition("=")[::2] for entry in env) for env in (base.split(), container.env))
+    program = posixpath.basename(container.args[0]) if container.args else image.get("CMD", "")
+    if container.command or "PGDATA" not in image or not (program == POSTGRES.server or program.startswith("-")):
+        return None
+    mounts = {normalize_path(mount.target): mount for mount in container.mounts}
+    return DataDirectory(normalize_path(own.get("PGDATA") or image["PGDATA"]), image["PGDATA"], mounts)
+
+
+def find_problem(name: str, old: DataDirectory | None, new: DataDirectory) -> str:
+    """Return why a deploy must be refused; usually empty. A server that already has the old mount may work with it."""
+    if old is None:
+        return find_old_mount(new)
+    is_known = find_old_mount(old) and old.path == new.path
+    return ("" if is_known else find_old_mount(new)) or _find_missed_data(name, old, new)
+
+
+def find_old_mount(directory: DataDirectory) -> str:
+    """Return why a mount at the path of earlier versions would make the server exit, with the edit; usually empty."""
+    mount = directory.mounts.get(POSTGRES_OLD_DATA)
+    if mount is None or not directory.is_versioned:
+        return ""
+    problem = f"this PostgreSQL keeps its data in {directory.path}, and exits if {POSTGRES_OLD_DATA} is a mount"
+    if not is_image_volume(mount):
+        return f"{problem}: change the mount's target from {POSTGRES_OLD_DATA} to {POSTGRES_HOME}; {_UPGRADE}"
+    return (
+        f"{problem}, as the earlier image's volume {mount.source} is. First deploy the earlier image with only the "
+        f"mount `data:{POSTGRES_OLD_DATA}`, and `data: {{name: {mount.source}}}` under `volumes`. Then change the "
+        f"image, and that mount's target to {POSTGRES_HOME}; {_UPGRADE}"
+    )
+
+
+def _find_missed_data(name: str, old: DataDirectory, new: DataDirectory) -> str:
+    """Return why a service would start empty although its data is still mounted, with the edit; usually empty."""
+    (source, old_part), (new_source, new_part) = old.location, new.location
+    targets = [target for target, mount in new.mounts.items() if source and mount.source == source]
+    # Between these two layouts, the server exits instead of starting empty, until a restore has replaced its files.
+    was_standard, is_standard = (re.fullmatch(rf"\.|{_VERSIONED}", part) for part in (old_part, new_part))
+    is_major_change = was_standard and old.default != new.default
+    if not targets or (source == new_source and (old_part == new_part or (is_major_change and is_standard))):
+        return ""
+    fix = f"set PGDATA to {posixpath.normpath(f'{targets[0]}/{old_part}')}"
+    if is_major_change and new.path == new.default and not is_image_volume(new.mounts[targets[0]]):
+        fix = f"change the mount's target from {targets[0]} to {POSTGRES_HOME if new.is_versioned else new.path}"
+    return (
+        f"this PostgreSQL would look in {new.path}, and miss its data in {source}: {fix}; if you have moved the data "
+        f"yourself, run `swarmpy service rm {name}` first"
+    )

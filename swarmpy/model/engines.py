@@ -1,0 +1,194 @@
+"""What counts as data: the table of database engines, and the tables of data files and disposable paths. Pure.
+
+Every guess about a user's data is here, so that the client, the managers and the nodes agree.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from swarmpy.model.spec import IMAGE_LABEL, ContainerSpec, ServiceSpec
+from swarmpy.model.swarm_image import is_swarm_image
+
+DATABASE_LABEL: Final = "swarmpy.image.database"
+"""The label of a service whose built image is based on a database. Its value is from `database_base`."""
+DATABASE_STOP_S: Final = 60
+
+
+class Engine(NamedTuple):
+    """A database server.
+
+    Attributes:
+        images: the last part of the names of its images. The first is the official image's.
+        version_variable: the environment variable in which the official image has its version.
+        server: the program that the official image runs.
+        marker: a file that makes its whole directory a database.
+        data_path: where the official image writes, if the image does not declare that as a `VOLUME`.
+        stop_s: the minimum time to stop. Redis loses its latest writes if it is killed while it saves them.
+    """
+
+    port: int
+    images: tuple[str, ...] = ()
+    version_variable: str = ""
+    server: str = ""
+    marker: str = ""
+    data_path: str = ""
+    stop_s: int = DATABASE_STOP_S
+
+
+_POSTGRES_IMAGES: Final = ("postgres", "postgresql", "postgis", "pgvector", "timescaledb", "timescaledb-ha")
+POSTGRES: Final = Engine(5432, _POSTGRES_IMAGES, "PG_VERSION", "postgres", marker="PG_VERSION")
+ENGINES: Final = (
+    POSTGRES,
+    Engine(3306, ("mysql",), "MYSQL_VERSION", marker="ibdata1"),
+    Engine(3306, ("mariadb",), "MARIADB_VERSION", marker="ibdata1"),
+    Engine(27017, ("mongo", "mongodb"), "MONGO_VERSION", marker="WiredTiger"),
+    Engine(6379, ("redis",), "REDIS_VERSION", "redis-server", data_path="/data"),
+    Engine(6379, ("valkey",), "VALKEY_VERSION", "valkey-server", data_path="/data"),
+    Engine(9042, ("cassandra",), "CASSANDRA_VERSION"),
+    Engine(8086, ("influxdb",), "INFLUXDB_VERSION"),
+    Engine(0, ("rabbitmq",), "RABBITMQ_VERSION"),  # its port is often published on purpose
+    # SQL Server, Oracle, etcd, CouchDB, Elasticsearch and Memcached are known only by their ports.
+    *map(Engine, (1433, 1521, 2379, 5984, 9200, 11211)),
+)
+POSTGRES_HOME: Final = "/var/lib/postgresql"
+"""The `VOLUME` of PostgreSQL 18 and later, which have their data in a directory such as `18/docker` below it."""
+POSTGRES_OLD_DATA: Final = f"{POSTGRES_HOME}/data"
+"""The `VOLUME` and the data directory of PostgreSQL 17 and earlier."""
+
+DATABASE_PORTS: Final = frozenset(engine.port for engine in ENGINES if engine.port)
+UNDECLARED_PATHS: Final = frozenset(engine.data_path for engine in ENGINES if engine.data_path)
+SERVER_MARKERS: Final = frozenset(engine.marker for engine in ENGINES if engine.marker)
+DATABASE_MARKERS: Final = SERVER_MARKERS | {"CURRENT", "flows.json"}
+"""The files that make their whole directory a database: those of the servers, of LevelDB and of Node-RED."""
+DATABASE_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3", ".duckdb", ".mdb", ".rdb", ".aof", ".aof.manifest")
+JOURNAL_SUFFIXES: Final = ("-wal", "-journal", ".wal")
+"""The suffixes of the files that have a database file's latest writes."""
+SQLITE_HEADER: Final = b"SQLite format 3\0"
+THUMBNAIL_CACHE: Final = "Thumbs.db"
+
+_SCRATCH_PATHS: Final = ("/tmp/", "/var/tmp/", "/run/", "/var/run/", "/var/cache/", "/var/log/")
+_SYSTEM_PATHS: Final = ("/dev/", "/proc/", "/sys/", "/var/lib/dnf/", "/var/lib/rpm/")
+_DISPOSABLE_DIRECTORIES: Final = frozenset(
+    {"log", "logs", "tmp", "temp", "caches", "__pycache__", "node_modules", ".npm", ".pki", ".venv", ".next"}
+)
+_CACHE_SUFFIXES: Final = ("/cache", ".cache", "_cache", "-cache")
+_DISPOSABLE_SUFFIXES: Final = (".log", ".pid", ".pyc", ".tmp", ".cache", "-shm", "nohup.out")
+
+
+def is_scratch(path: str) -> bool:
+    """Return whether a volume at this path is not worth keeping."""
+    return f"{path}/".startswith(_SCRATCH_PATHS)
+
+
+def is_disposable_directory(directory: str) -> bool:
+    """Return whether a search for data skips a container's directory, whose path ends with `/`."""
+    path = directory[:-1].lower()
+    is_named_so = path.rpartition("/")[2] in _DISPOSABLE_DIRECTORIES or path.endswith(_CACHE_SUFFIXES)
+    return is_named_so or directory in _SCRATCH_PATHS or directory in _SYSTEM_PATHS
+
+
+def is_in_disposable(path: str) -> bool:
+    return any(is_disposable_directory(path[: end + 1]) for end, char in enumerate(path) if char == "/")
+
+
+def is_disposable_file(name: str) -> bool:
+    return name.endswith(_DISPOSABLE_SUFFIXES) or ".log." in name
+
+
+def is_database_path(path: str) -> bool:
+    """Return whether a container's file is a database, as far as its path shows."""
+    is_named_so = posixpath.basename(path) in DATABASE_MARKERS or path.endswith(DATABASE_SUFFIXES)
+    return is_named_so and not is_in_disposable(path)
+
+
+def is_changing_file(name: str, content: bytes) -> bool:
+    """Return whether a project's file is plainly one that programs change. A `.db` file with text is a DNS zone."""
+    if name.endswith(".db") and content and b"\0" not in content:
+        return False
+    is_named_so = name.endswith((*DATABASE_SUFFIXES, ".log")) or name in ("acme.json", *SERVER_MARKERS)
+    return is_named_so or content.startswith(SQLITE_HEADER)
+
+
+def database_base(image_env: Iterable[str], image_command: Sequence[str] = ()) -> str:
+    """Return what an image's configuration says about its database; usually empty.
+
+    An example is `CMD=postgres PGDATA=/var/lib/postgresql/data PG_VERSION=17.2`. An image that only uses a server's
+    tools has no `CMD`.
+    """
+    names = {"PGDATA", *(engine.version_variable for engine in ENGINES if engine.version_variable)}
+    entries = {entry for entry in image_env if entry.partition("=")[0] in names}
+    if (program := posixpath.basename("".join(image_command[:1]))) and any(row.server == program for row in ENGINES):
+        entries.add(f"CMD={program}")
+    return " ".join(sorted(entries))
+
+
+def database_versions(spec: ServiceSpec) -> list[str]:
+    """Return the versions of the databases that a service's built image is based on."""
+    return [entry for entry in spec.labels.get(DATABASE_LABEL, "").split() if "_VERSION=" in entry]
+
+
+def find_engine(spec: ServiceSpec) -> Engine | None:
+    """Return the database whose image a service has, or has built on."""
+    name = _repository(spec).rpartition("/")[2]
+    base = spec.labels.get(DATABASE_LABEL, "")
+    entries = {word for entry in base.split() for word in (entry, entry.partition("=")[0])}
+    is_base = (row for row in ENGINES if entries & {row.version_variable, f"CMD={row.server}"})
+    return next(is_base, None) or next((row for row in ENGINES if name in row.images), None)
+
+
+def official_postgres_base(spec: ServiceSpec) -> str:
+    """Return the `database_base` that the tag of an official PostgreSQL image implies; empty for other images."""
+    major = re.search(r":(\d+)[^/]*$", spec.task.container.image.partition("@")[0])
+    if major is None or not _is_official(spec, POSTGRES):
+        return ""
+    directory = f"{POSTGRES_HOME}/{major[1]}/docker" if int(major[1]) >= 18 else POSTGRES_OLD_DATA
+    return database_base([f"PGDATA={directory}"], [POSTGRES.server])
+
+
+def undeclared_data_paths(spec: ServiceSpec) -> list[str]:
+    """Return where a service's server saves data although its image may have no `VOLUME` there, as with Redis 8."""
+    base = spec.labels.get(DATABASE_LABEL, "").split()
+    engines = (row for row in ENGINES if row.data_path and (_is_official(spec, row) or f"CMD={row.server}" in base))
+    return [engine.data_path for engine in engines if _may_save(spec.task.container, engine)]
+
+
+def _may_save(container: ContainerSpec, engine: Engine) -> bool:
+    """Return whether a command may run a Redis server that saves its data. A script or a configuration file may."""
+    words = [*container.command, *container.args]
+    if len(words) > 2 and words[0].endswith("sh") and re.fullmatch(r"-\w*c", words[1]):
+        script = words[2]
+        try:
+            words = shlex.split(script)
+        except ValueError:
+            words = script.split()
+    programs = [posixpath.basename(word) for word in words]
+    if engine.server in programs:
+        words = words[programs.index(engine.server) + 1 :]
+    elif words and not words[0].startswith("-") and not words[0].endswith(".conf"):
+        is_tool = any(program.startswith(f"{engine.images[0]}-") and "." not in program for program in programs)
+        return not is_tool and any(program.endswith(".sh") for program in programs)
+    # The last value of an option counts. A `--save` without a value turns the snapshots off, as an empty value does.
+    options = {word: value for word, value in zip(words, [*words[1:], ""], strict=False) if word.startswith("--")}
+    has_snapshots = options.get("--save", "1")[:1].isdecimal() or options["--save"].startswith("$")
+    has_file = bool(words) and not words[0].startswith("-")
+    has_log = options.get("--appendonly", "yes" if has_file else "no").lower() != "no"
+    return "--sentinel" not in options and (has_snapshots or has_log)
+
+
+def _repository(spec: ServiceSpec) -> str:
+    """Return the name of a service's image without its tag. An uploaded image has the name from the stack file."""
+    image = spec.task.container.image
+    image = spec.labels.get(IMAGE_LABEL, image) if is_swarm_image(image) else image
+    return re.sub(r"(:[^/]*|@.*)$", "", image)
+
+
+def _is_official(spec: ServiceSpec, engine: Engine) -> bool:
+    """Return whether an image is named like `redis`, `HOST/redis`, `MIRROR/library/redis` or `valkey/valkey`."""
+    owner, _, name = _repository(spec).rpartition("/")
+    is_registry = "/" not in owner and (owner == "localhost" or "." in owner or ":" in owner)
+    return name == engine.images[0] and (is_registry or owner.rpartition("/")[2] in ("", "library", name))

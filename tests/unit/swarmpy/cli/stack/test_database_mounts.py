@@ -1,0 +1,122 @@
+"""Deploys of PostgreSQL whose mounts would hide its data, and of Redis without a volume."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES
+from swarmpy.model import features
+from swarmpy.model.image_volumes import volume_name
+from swarmpy.model.states import Defaults
+from tests.support.store import put
+
+HOME, OLD = "/var/lib/postgresql", "/var/lib/postgresql/data"
+KEPT = volume_name("shop", "shop_db", OLD)
+
+
+@pytest.fixture
+async def shop(project):
+    (cluster,) = project.api.store.view().all(CLUSTERS)
+    await put(project.api.store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=Defaults.SAFE)))
+    await project.use_older_manager()  # no control loop would carry the deploy out
+    return project
+
+
+async def set_level(shop, level):
+    (cluster,) = shop.api.store.view().all(CLUSTERS)
+    await put(shop.api.store, CLUSTERS, replace(cluster, feature_level=level))
+
+
+def stored(shop):
+    (service,) = shop.api.store.view().all(SERVICES)
+    return service
+
+
+def write(shop, major, target, keys="", volume=""):
+    mounts = f"volumes: ['data:{target}']," if target else ""
+    shop.write(f"{{services: {{db: {{image: 'postgres:{major}', {mounts} {keys}}}}}, volumes: {{data: {volume}}}}}")
+
+
+async def plan_error(shop):
+    done = await asyncio.to_thread(shop.shell, "swarmpy stack plan --resolve-image never shop")
+    return done.err if done.status == 1 and "Error" in done.err else ""
+
+
+def pgdata(path):
+    return f"environment: [PGDATA={path}]"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "edit"),
+    [
+        (None, (18, OLD), f"target from {OLD} to {HOME};"),
+        (None, ("18.1-alpine", f"{OLD}/", pgdata(f"{HOME}/18/docker")), f"target from {OLD} to {HOME};"),
+        (None, (18, OLD, "command: -c max_connections=9"), f"target from {OLD} to {HOME};"),
+        (None, (18, OLD, "command: pg_dump -U postgres"), ""),
+        (None, (18, OLD, pgdata(OLD)), ""),
+        (None, (18, HOME), ""),
+        (None, (17, HOME), ""),
+        ((17, OLD), (18, OLD), f"target from {OLD} to {HOME};"),
+        ((17, OLD), (18, HOME), ""),
+        ((17, OLD), (18, OLD, pgdata(OLD)), ""),
+        ((17, OLD), (18, OLD, pgdata("/elsewhere")), f"set PGDATA to {OLD};"),
+        ((17, OLD), (18, OLD, pgdata(f"{OLD}/pgdata")), f"set PGDATA to {OLD};"),
+        ((17, OLD), (17, HOME), f"set PGDATA to {HOME};"),
+        ((17, OLD, pgdata(f"{OLD}/pg")), (18, OLD, pgdata(f"{OLD}/pg")), ""),
+        ((17, OLD, pgdata(f"{OLD}/pg")), (18, HOME), f"set PGDATA to {HOME}/pg;"),
+        ((17, "/db", pgdata("/db")), (18, "/db"), f"target from /db to {HOME};"),
+        ((18, HOME), (17, HOME), f"target from {HOME} to {OLD};"),
+        ((18, HOME), (17, OLD), ""),
+        ((18, HOME), (19, HOME), ""),
+    ],
+)
+async def test_a_mount_that_hides_the_data_is_refused_with_the_edit(shop, old, new, edit):
+    if old is not None:
+        write(shop, *old)
+        await shop.deploy()
+    await set_level(shop, features.LEVEL)
+    write(shop, *new)
+    error = await plan_error(shop)
+    assert bool(error) == bool(edit) and edit in error, error
+    if edit:
+        before = shop.specs
+        assert "compose.yaml:1" in (await shop.deploy(status=1)).err
+        assert shop.specs == before
+
+
+async def test_a_server_that_is_deployed_on_the_earlier_mount_is_left_to_its_node(shop):
+    write(shop, 17, OLD)
+    await shop.deploy()
+    await shop.run("service update -d --no-resolve-image --image postgres:18 shop_db")
+    for new in (("18.1", OLD), (18, HOME)):
+        write(shop, *new)
+        assert not await plan_error(shop)
+
+
+async def test_a_kept_image_volume_is_refused_until_the_file_names_it(shop):
+    write(shop, 17, "")
+    await shop.deploy()
+    await put(shop.api.store, SERVICES, replace(stored(shop), image_volumes=(OLD,)))  # as its node reports
+    write(shop, 18, "")
+    assert f"`data: {{name: {KEPT}}}`" in await plan_error(shop)
+    write(shop, 17, OLD, volume=f"{{name: {KEPT}}}")
+    await shop.deploy()
+    await set_level(shop, features.LEVEL)
+    write(shop, 18, HOME, volume=f"{{name: {KEPT}}}")
+    assert (await plan_error(shop), stored(shop).image_volumes) == ("", ())
+
+
+async def test_a_deployed_redis_gets_its_volume_only_when_its_definition_changes(shop):
+    shop.write("services: {db: {image: 'redis:8'}}")
+    await shop.deploy()
+    await set_level(shop, features.LEVEL)
+    await shop.run("service update -d --replicas 2 --constraint-add node.role==manager shop_db")
+    await shop.run("service update -d --force shop_db")
+    assert stored(shop).image_volumes == ()
+    shop.write("services: {db: {image: 'redis:8', environment: [A=1]}}")
+    done = await asyncio.to_thread(shop.shell, "swarmpy stack plan --resolve-image never shop")
+    assert "its tasks are replaced, and /data is carried over into a new volume" in done.out
+    await shop.run("service update -d --env-add A=1 shop_db")
+    latest = max(shop.api.store.view().all(SERVICE_VERSIONS), key=lambda version: version.number)
+    assert [mount.target for mount in latest.task.container.mounts] == ["/data"] == list(stored(shop).image_volumes)
