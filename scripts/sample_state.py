@@ -203,7 +203,9 @@ SETUP_COMMANDS: Final = (
     "service create -d --process --name deaf --publish 8083:8000 -- /bin/sleep 1000",
     # Without an ACME email, no CA is contacted.
     "swarm update --route-http-port 8880 --route-https-port 8443 --route-constraint node.labels.zone==a"
-    " --route-trusted-proxy 10.0.9.0/24 --route-access-log --route-large-headers",
+    " --route-trusted-proxy 10.0.9.0/24 --route-access-log --route-large-headers"
+    " --route-proxy-protocol-from 10.0.8.2 --route-proxy-protocol-http-port 8881"
+    " --route-proxy-protocol-https-port 8444",
     "service create -d --process --name routed --constraint node.labels.zone==nowhere --tls internal"
     " --route shop.example/api:8000,strip-prefix,redirect-from=old.example,allow=10.0.0.0/8,hsts,timeout=5s"
     " --route secure.example/app:8443,scheme=https,sticky,http2=false,strip-prefix,keep-redirects"

@@ -60,6 +60,7 @@ from swarmpy.worker.machine.resources import (
     detect_machine,
     read_docker_resources,
 )
+from swarmpy.worker.machine.source_addresses import host_addresses
 from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.names import COMMON_PREFIX
@@ -202,6 +203,7 @@ class TaskRuntime:
             subnets=self.routed_subnets(),
             mesh=self.mesh.report,
             program_faults=self.programs.faults,
+            addresses=host_addresses(),
         )
         return description if self.api is None else await self.api.containers.extend_description(description)
 

@@ -10,6 +10,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import InvalidSpecError, not_found, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.api.acme_dns import check_dns_setting, verify_dns_setting
+from swarmpy.manager.api.routes import check_proxy_protocol
 from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.policy.update_policy import with_cluster_defaults
@@ -97,6 +98,7 @@ class ClusterSettingsApi:
         def change(tx: Transaction) -> str:
             cluster = get_cluster(tx)
             check_dns_setting(tx, spec.edge.acme_dns)
+            check_proxy_protocol(tx, spec.edge)
             secret = spec.edge.acme_eab_secret
             if secret not in ("", cluster.spec.edge.acme_eab_secret) and not tx.find(SECRETS, "name", secret):
                 raise not_found(f"secret {secret} not found: create it with the CA's HMAC key first")

@@ -12,12 +12,13 @@ from swarmpy.manager.access.visibility import may_see, unfiltered, visible
 from swarmpy.manager.api.acme_dns import dns_conflicts
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.certificates.rows import read_secret
+from swarmpy.manager.policy.proxy_protocol import node_addresses, unknown_addresses_problem
 from swarmpy.manager.policy.routes import all_routes
-from swarmpy.manager.store.tables import SECRETS, SERVICES
+from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.endpoints import PublishMode, Transport
-from swarmpy.model.route import TlsMode
+from swarmpy.model.route import EdgeSpec, TlsMode
 from swarmpy.model.route_claims import claims_of_others
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -106,22 +107,48 @@ def edge_port_conflicts(
     view: StoreView, spec: ServiceSpec, before: ServiceSpec | None, others: Iterable[Service]
 ) -> Iterator[Problem]:
     """Yield the new ports that HAProxy holds. They would not be served now, and would displace it after a reboot."""
-    taken = _edge_ports_published_by(view, spec) - (_edge_ports_published_by(view, before) if before else set())
+    if not spec.endpoint.ports:
+        return
+    edge = get_cluster(view).spec.edge
+    taken = _edge_ports_published_by(edge, spec) - (_edge_ports_published_by(edge, before) if before else set())
     if taken and (spec.routes or any(one.spec.routes for one in others)):
         for number in sorted(taken):
             yield Problem(
                 f"endpoint.ports[{[port.published for port in spec.endpoint.ports].index(number)}]",
                 f"port {number}/tcp is used by routes: publish another port, give the service a route instead, or "
-                "have an admin change --route-http-port and --route-https-port with `swarmpy swarm update`",
+                f"have an admin change {_port_flags(edge, number)} with `swarmpy swarm update`",
             )
 
 
-def _edge_ports_published_by(view: StoreView, spec: ServiceSpec) -> set[int]:
+def check_proxy_protocol(view: StoreView, edge: EdgeSpec) -> None:
+    """Raise FAILED_PRECONDITION if new ports for the PROXY protocol are taken, or new sources are not safe to admit."""
+    before = get_cluster(view).spec.edge.proxy_protocol
+    new_ports = set(edge.proxy_protocol.ports) - set(before.ports)
+    for service in view.all(SERVICES) if new_ports else ():
+        if taken := new_ports & _edge_ports_published_by(edge, service.spec):
+            raise precondition(
+                f"port {min(taken)}/tcp is published by service {service.name}: choose other ports with "
+                f"{_port_flags(edge, min(taken))}"
+            )
+    new_sources = [cidr for cidr in edge.proxy_protocol.sources if cidr not in before.sources]
+    for node in view.all(NODES) if new_sources else ():
+        if own := node_addresses(node).intersection(new_sources):
+            raise precondition(
+                f"{min(own)} is an address of node {node.name}, whose containers could then forge a client's address: "
+                "list a load balancer that runs on another machine"
+            )
+    if problem := unknown_addresses_problem(view, new_sources):
+        raise precondition(problem)
+
+
+def _port_flags(edge: EdgeSpec, port: int) -> str:
+    prefix = "--route-proxy-protocol" if port in edge.proxy_protocol.ports else "--route"
+    return f"{prefix}-http-port and {prefix}-https-port"
+
+
+def _edge_ports_published_by(edge: EdgeSpec, spec: ServiceSpec) -> set[int]:
     """With constraints for routes, host-mode ports are left out: their tasks may run on the other nodes."""
-    if not spec.endpoint.ports:
-        return set()
-    edge = get_cluster(view).spec.edge
-    return {edge.http_port, edge.https_port} & {
+    return set(edge.ports) & {
         port.published
         for port in spec.endpoint.ports
         if port.transport is Transport.TCP and not (edge.constraints and port.mode is PublishMode.HOST)
@@ -203,12 +230,11 @@ def route_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
             )
     for other in (service.spec for service in view.all(SERVICES)) if spec.routes else (spec,):
         for port in other.endpoint.ports:
-            is_edge_port = port.transport is Transport.TCP and port.published in (edge.http_port, edge.https_port)
+            is_edge_port = port.transport is Transport.TCP and port.published in edge.ports
             if is_edge_port and any(all_routes(view)):
                 yield (
                     f"service {other.name} publishes port {port.published}, which routes also need: publish another "
-                    "port, or have an admin change --route-http-port and --route-https-port with `swarmpy swarm "
-                    "update`"
+                    f"port, or have an admin change {_port_flags(edge, port.published)} with `swarmpy swarm update`"
                 )
 
 

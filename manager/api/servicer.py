@@ -125,9 +125,10 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         spec = from_proto(request.spec, ClusterSpec)
         if not request.spec.HasField("logs"):  # an older client must not shorten the retention, which deletes logs
             spec = msgspec.structs.replace(spec, logs=self._cluster.get().spec.logs)
-        if not request.spec.edge.HasField("acme_dns"):  # nor end the renewal of wildcards
-            edge = msgspec.structs.replace(spec.edge, acme_dns=self._cluster.get().spec.edge.acme_dns)
-            spec = msgspec.structs.replace(spec, edge=edge)
+        for field in ("acme_dns", "proxy_protocol"):  # nor end the renewal of wildcards, or lock out a load balancer
+            if not request.spec.edge.HasField(field):
+                edge = msgspec.structs.replace(spec.edge, **{field: getattr(self._cluster.get().spec.edge, field)})
+                spec = msgspec.structs.replace(spec, edge=edge)
         cluster = await self._cluster.update(request.version, spec, checked_request_id(request))
         return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
 

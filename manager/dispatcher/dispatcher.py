@@ -26,6 +26,7 @@ from swarmpy.manager.dispatcher.returns import ReturnTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields, role_and_member_id
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
 from swarmpy.manager.policy.probation import excused_tasks
+from swarmpy.manager.policy.proxy_protocol import affects_excluded_sources
 from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
@@ -357,7 +358,9 @@ class Dispatcher:
         may_affect_routes = False
         while (commit := watch.poll()) is not None:
             self._handle_commit(commit)
-            may_affect_routes = may_affect_routes or affects_routes(commit)
+            may_affect_routes = (
+                may_affect_routes or affects_routes(commit) or affects_excluded_sources(self.view, commit)
+            )
         if may_affect_routes and self._edge.refresh(self.view):
             for session in self._sessions.values():
                 session.wake()

@@ -12,6 +12,7 @@ from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.rows import read_secret, unseal_key
 from swarmpy.manager.dispatcher.mesh import checked_address
+from swarmpy.manager.policy.proxy_protocol import excluded_sources, unknown_addresses_problem
 from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret, serves_routes
 from swarmpy.manager.store.tables import ISSUER_KEYS
 from swarmpy.manager.store.view import StoreView
@@ -27,6 +28,10 @@ ENTRY_BYTES: Final = 2048
 MAX_ADDRESSES: Final = 32
 MAX_PROBLEMS: Final = 10
 MAX_PROBLEM_LENGTH: Final = 1000
+_NO_PROXY_PROTOCOL: Final = (
+    "its release is too old for the PROXY protocol, so those ports are closed: upgrade the node, or exclude it with "
+    "`--route-constraint`"
+)
 _WITHOUT_ACME: Final = {
     name: value for name, value in msgspec.structs.asdict(DEFAULT_EDGE).items() if name.startswith("acme_")
 }
@@ -66,13 +71,18 @@ class EdgeSet:
         self._changed_at: dict[_Key, int] = {}  # oldest first, including removed entries
         self._complete_before = 0
         self._older_node_problems: tuple[str, ...] = ()
+        self._excluded_sources: tuple[str, ...] = ()
+        self._unknown_addresses_problem = ""
 
     def is_served_by(self, node: Node | None) -> bool:
         return bool(self._entries) and node is not None and serves_routes(node, self.settings)
 
     def release_problems(self, node: Node) -> tuple[str, ...]:
-        """Return the problems that a serving node has because its release is too old for some routes."""
-        return () if _knows_route_options(node) else self._older_node_problems
+        """Return the problems that a serving node has because its release, or another node's, is too old."""
+        problems = () if _knows_route_options(node) else self._older_node_problems
+        if self.settings.proxy_protocol.sources and not node.description.addresses:
+            return (*problems, _NO_PROXY_PROTOCOL)
+        return (*problems, self._unknown_addresses_problem) if self._unknown_addresses_problem else problems
 
     @property
     def estimated_bytes(self) -> int:
@@ -87,10 +97,16 @@ class EdgeSet:
         account = view.get(ISSUER_KEYS, ACME_ACCOUNT)
         thumbprint = "" if account is None else account.thumbprint
         settings = msgspec.structs.replace(edge_settings(view), **_WITHOUT_ACME)
-        if not changed and (settings, thumbprint) == (self.settings, self._thumbprint):
+        excluded = excluded_sources(view)
+        self._unknown_addresses_problem = unknown_addresses_problem(view, settings.proxy_protocol.sources)
+        if not changed and (settings, thumbprint, excluded) == (
+            self.settings,
+            self._thumbprint,
+            self._excluded_sources,
+        ):
             return False
         self.revision += 1
-        self._entries, self.settings, self._thumbprint = entries, settings, thumbprint
+        self._entries, self.settings, self._thumbprint, self._excluded_sources = entries, settings, thumbprint, excluded
         self._older_node_problems = tuple(_describe_newer_routes(entries.values()))
         for key in changed:
             self._changed_at.pop(key, None)
@@ -107,6 +123,7 @@ class EdgeSet:
             complete=is_complete,
             settings=cast(types_pb2.EdgeSpec, to_proto(self.settings)),
             acme_thumbprint=self._thumbprint,
+            excluded_sources=self._excluded_sources,
         )
         for host, path in self._entries if is_complete else self._keys_changed_since(revision):
             entry = self._entries.get((host, path))

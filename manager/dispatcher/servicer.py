@@ -19,7 +19,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.hostnames import record_hostname
 from swarmpy.manager.dispatcher.logs import LogBroker
-from swarmpy.manager.dispatcher.mesh import checked_report, source_address, with_mesh_session
+from swarmpy.manager.dispatcher.mesh import checked_address, checked_report, source_address, with_mesh_session
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport
 from swarmpy.manager.store.store import Store
@@ -41,6 +41,7 @@ PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0
 MAX_PROGRAM_FAULTS: Final = 24
 MAX_FAULT_USES: Final = 16
+MAX_NODE_ADDRESSES: Final = 1024
 LARGE_UPDATE_BYTES: Final = 1024 * 1024
 MAX_CONCURRENT_LARGE_UPDATES: Final = 16
 """Maximum sessions sending large updates of endpoints or routes at once.
@@ -127,6 +128,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
                 f"uses {PROTOCOL}: run the same release on both",
             )
         description = from_proto(hello.description, NodeDescription)
+        addresses = tuple(filter(None, map(checked_address, description.addresses[:MAX_NODE_ADDRESSES])))
+        description = msgspec.structs.replace(description, addresses=addresses)
         has_data_plane = Capability.DATA_PLANE in description.capabilities
         row = self._store.view().get(NODES, name.node_id)
         # otherwise its endpoints revision may be from another history
@@ -143,6 +146,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             supports_tunnels=hello.supports_tunnels,
             is_relayed=self._is_relayed(context),
         )
+        if cluster_level(self._store.view()) < features.PROXY_PROTOCOL:
+            session.unstored_addresses = addresses
         source = "" if session.is_relayed else source_address(context.peer())  # a follower's address is not the node's
         older = self._dispatcher.register(session)
         if older is not None:
@@ -207,11 +212,21 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
                     return  # its messages are stale; a newer session may have replaced it
                 self._dispatcher.record_heartbeat(session)
                 await self._handle_message(session, message)
+                if session.unstored_addresses:
+                    await self._store_addresses(session)
             session.end(SwarmError(Code.UNAVAILABLE, "the worker closed its session"))
         except SwarmError as error:
             session.end(error)
         except ValueError as error:
             session.end(invalid(f"invalid message from the worker: {error}"))
+
+    async def _store_addresses(self, session: WorkerSession) -> None:
+        """Store the addresses from the hello once an upgrade is finalized, since that opens no new session."""
+        view = self._store.view()
+        if cluster_level(view) >= features.PROXY_PROTOCOL and (node := view.get(NODES, session.node_id)) is not None:
+            description = msgspec.structs.replace(node.description, addresses=session.unstored_addresses)
+            await self._dispatcher.update_node(node.id, features.PROXY_PROTOCOL, description=description)
+            session.unstored_addresses = ()
 
     async def _handle_message(self, session: WorkerSession, message: pb.WorkerMessage) -> None:
         kind = message.WhichOneof("message")
@@ -317,6 +332,7 @@ def _register_node(
             mesh=checked_report(description.mesh) if level >= features.MESH else None,
             firewall=description.firewall if level >= features.MANAGED_FIREWALLS else None,
             program_faults=_checked_faults(description.program_faults) if level >= features.PROGRAM_FAULTS else (),
+            addresses=description.addresses if level >= features.PROXY_PROTOCOL else (),
         )
         registered = msgspec.structs.replace(
             node,

@@ -76,6 +76,7 @@ class WorkerSession:
         self.last_heartbeat_s = 0.0
         self.ended: SwarmError | None = None
         self.edge = EdgeSubscription()
+        self.unstored_addresses: tuple[str, ...] = ()  # the node's, while the feature level is too low for them
         self._assignments = AssignmentTracker(node_id, templates or TaskTemplateCache())
         self._holds_tasks = False
         self._endpoints_sent = endpoints_revision

@@ -17,7 +17,7 @@ from swarmpy.linux import proc
 MARK_VARIABLE: Final = "SWARMPY_CLUSTER_MARK"
 """Environment variable whose value identifies the processes of one node."""
 
-PROCESSES: Final = ("taskhost", "dataplane", "worker", "manager", "containerd", "haproxy")
+PROCESSES: Final = ("taskhost", "dataplane", "worker", "manager", "containerd", "haproxy", "haproxy-proxy-protocol")
 # These identify a node's processes by their command lines, regardless of who started them.
 MODULES: Final = frozenset({b"swarmpy.daemon", b"swarmpy.worker", b"swarmpy.worker.dataplane", b"swarmpy.manager"})
 SCRIPTS: Final = (b"/swarmpyd", b"/daemon/lean.py", b"/taskhost/__main__.py")

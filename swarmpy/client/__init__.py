@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from swarmpy.model.operation import Operation, OperationKind
     from swarmpy.model.ping import PingResult, PingStatus
     from swarmpy.model.release import ReleasePolicy, UpdateHook
-    from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
+    from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
     from swarmpy.model.route_status import RouteListing
     from swarmpy.model.secret import SecretSpec
     from swarmpy.model.spec import (
@@ -136,6 +136,7 @@ __all__ = [
     "Placement",
     "PortSpec",
     "Progress",
+    "ProxyProtocolSpec",
     "PurgedLogs",
     "Quota",
     "Reason",
@@ -203,7 +204,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.network": "NetworkSpec",
     "swarmpy.model.node": "NodeSpec",
     "swarmpy.model.release": "ReleasePolicy UpdateHook",
-    "swarmpy.model.route": "AcmeDnsSpec EdgeSpec RouteSpec TlsMode",
+    "swarmpy.model.route": "AcmeDnsSpec EdgeSpec ProxyProtocolSpec RouteSpec TlsMode",
     "swarmpy.model.route_status": "RouteListing",
     "swarmpy.model.secret": "SecretSpec",
     "swarmpy.model.spec": (

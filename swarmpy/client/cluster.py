@@ -63,6 +63,10 @@ class ClusterCalls:
         fill(request.spec, spec)
         request.spec.logs.SetInParent()  # without the field, the manager keeps the current log settings
         request.spec.edge.acme_dns.SetInParent()  # likewise
+        request.spec.edge.proxy_protocol.SetInParent()  # likewise
+        is_new = spec.edge.proxy_protocol != cluster.spec.edge.proxy_protocol
+        if is_new and cluster.feature_level < features.PROXY_PROTOCOL:  # an older manager would drop the setting
+            raise precondition("a manager of this cluster does not know the PROXY protocol: upgrade all managers first")
         if spec.edge.acme_dns.provider and spec.edge.acme_dns != cluster.spec.edge.acme_dns:
             if cluster.feature_level < features.ACME_DNS:  # an older manager would drop the setting
                 raise precondition("a manager of this cluster does not know DNS providers: upgrade all managers first")

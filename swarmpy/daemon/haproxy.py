@@ -11,6 +11,9 @@ CONFIG = "edge/haproxy.cfg"
 """The configuration file in `run/`."""
 SOCKET = "edge/api.sock"
 """The socket of its runtime API in `run/`."""
+PROXY_PROTOCOL_CONFIG = "proxy/haproxy.cfg"
+PROXY_PROTOCOL_SOCKET = "proxy/api.sock"
+"""The same for a second HAProxy, which serves the ports with the PROXY protocol."""
 OUTPUT = "haproxy.output"
 NOISE_MARKERS = (
     *(b"[NOTICE] ", b" : Server ", b"has no server available", b"no SSL certificate specified"),

@@ -30,6 +30,7 @@ from swarmpy.daemon.settings import (
     ISOLATED_PYTHON,
     MANAGER,
     PROCESSES,
+    PROXY_PROTOCOL_HAPROXY,
     TASKHOST,
     WIREGUARD,
     WORKER,
@@ -58,7 +59,8 @@ _PORT_PREFIX, _STORED_PREFIX = "port", "kept"  # name prefixes of handed-over so
 PERSISTENT_CHILDREN = (TASKHOST, CONTAINERD)  # keep running when the supervisor exits, like the tasks they host
 _USE_DATA_ADDRESS = (DATAPLANE, WORKER)
 _USE_ADDRESSES = (*_USE_DATA_ADDRESS, MANAGER, API)
-_PROGRAM_ENVIRONMENTS = {HAPROXY: haproxy.ENVIRONMENT, WIREGUARD: wireguard_go.ENVIRONMENT}
+_HAPROXY_CONFIGS = {HAPROXY: haproxy.CONFIG, PROXY_PROTOCOL_HAPROXY: haproxy.PROXY_PROTOCOL_CONFIG}
+_PROGRAM_ENVIRONMENTS = {**dict.fromkeys(_HAPROXY_CONFIGS, haproxy.ENVIRONMENT), WIREGUARD: wireguard_go.ENVIRONMENT}
 EX_TEMPFAIL = 75  # the exit status that asks systemd for a restart
 
 
@@ -169,7 +171,7 @@ class Supervisor:
         environment = child_environment(os.environ)
         variables = {CONTAINERD: {"PATH": runtime.path}, **_PROGRAM_ENVIRONMENTS}
         fifos = {CONTAINERD: self._containerd_stderr.path if self._containerd_stderr else None}
-        fifos[HAPROXY] = state.run(haproxy.OUTPUT)
+        fifos |= dict.fromkeys(_HAPROXY_CONFIGS, state.run(haproxy.OUTPUT))
 
         def child(name: str) -> ChildProcess:
             return ChildProcess(
@@ -187,7 +189,7 @@ class Supervisor:
 
         self._children = {name: child(name) for name in PROCESSES}
         self._haproxy_stderr: StderrForwarder | None = None
-        self._haproxy = child(HAPROXY)
+        self._haproxies = [child(name) for name in _HAPROXY_CONFIGS]
         self._wireguard = child(WIREGUARD)
         self._container_shutdown_helper = child(CONTAINER_SHUTDOWN)
         self._api = ApiSockets(loop, self._children[API], state.run(TASKHOST_SOCKET))
@@ -199,8 +201,8 @@ class Supervisor:
     def _command_line(self, name: str) -> list[str]:
         if name == CONTAINERD:
             return list(self._runtime.argv)
-        if name == HAPROXY:
-            return haproxy.command_line(self._state.run(haproxy.CONFIG))
+        if name in _HAPROXY_CONFIGS:
+            return haproxy.command_line(self._state.run(_HAPROXY_CONFIGS[name]))
         if name == WIREGUARD:
             return wireguard_go.command_line(self._state.run(wireguard_go.DEVICE_FILE))
         node = self._state.node
@@ -224,25 +226,27 @@ class Supervisor:
             elif name == WORKER and is_listening(self._state.run(NODE_SOCKET)):
                 self._readiness.on_worker_ready()  # it reported readiness to the previous supervisor
 
-        self._haproxy.adopt(any_command=False)
+        for child in self._haproxies:
+            child.adopt(any_command=False)
         self._sync_haproxy()
         self._wireguard.adopt(any_command=True)
         self._sync_wireguard()
         self._api.watch()
-        for child in (*self._children.values(), self._haproxy, self._wireguard):
+        for child in (*self._children.values(), *self._haproxies, self._wireguard):
             if child.alive and child.name != TASKHOST:  # one of release 0.5.0 would pass the protection on to tasks
                 oom_score.protect(child.pid)
 
     def _sync_haproxy(self) -> None:
-        """Start, restart or stop HAProxy to match its configuration file."""
-        argv = self._command_line(HAPROXY)
-        if not argv:
-            self._haproxy.stop()
-            return
-        if self._haproxy_stderr is None:
-            self._haproxy_stderr = open_forwarder(self._loop, self._state.run(haproxy.OUTPUT), haproxy.NOISE_MARKERS)
-        self._haproxy.set_command(argv)
-        self._haproxy.ensure_running()
+        """Start, restart or stop each HAProxy to match its configuration file."""
+        for child in self._haproxies:
+            if not (argv := self._command_line(child.name)):
+                child.stop()
+                continue
+            if self._haproxy_stderr is None:
+                output = self._state.run(haproxy.OUTPUT)
+                self._haproxy_stderr = open_forwarder(self._loop, output, haproxy.NOISE_MARKERS)
+            child.set_command(argv)
+            child.ensure_running()
 
     def _sync_wireguard(self) -> None:
         """Start or stop wireguard-go, as the worker has asked. One that is running is never restarted."""
@@ -355,7 +359,7 @@ class Supervisor:
                 self._restart(request.get_str("process"))
 
     def _status(self) -> dict[str, object]:
-        optional = (self._haproxy, self._wireguard)
+        optional = (*self._haproxies, self._wireguard)
         children = self._children | {child.name: child for child in optional if child.state != STOPPED}
         return {
             "pid": os.getpid(),
@@ -437,9 +441,10 @@ class Supervisor:
         child.restart()
 
     def _restart_haproxy(self) -> None:
-        if not self._command_line(HAPROXY):
+        if not (configured := [child for child in self._haproxies if self._command_line(child.name)]):
             raise RequestError("failed", "this node serves no routes, so it runs no HAProxy")
-        self._haproxy.restart()
+        for child in configured:
+            child.restart()
 
     def _reject_if_stopping(self) -> None:
         if self._stopping:
@@ -447,7 +452,7 @@ class Supervisor:
 
     def _reap(self) -> None:
         """Reap every child that has exited: ours, and orphans whose exits a task host may ask for."""
-        children = (*self._children.values(), self._haproxy, self._wireguard, self._container_shutdown_helper)
+        children = (*self._children.values(), *self._haproxies, self._wireguard, self._container_shutdown_helper)
         ours = {child.pid: child for child in children if child.alive}
         while True:
             try:
@@ -477,12 +482,13 @@ class Supervisor:
         log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"), "info")
         self._api.release(for_good=tasks)
         self._wireguard.disable_restart()  # it serves the tasks until they have stopped and its device is deleted
-        if tasks:
-            self._haproxy.stop()
-        else:
-            self._haproxy.disable_restart()  # it keeps serving, and the next supervisor adopts it
-            if len(self._sockets) + len(self._descriptors):
-                self._left_running.add(DATAPLANE)  # the tasks need its DNS server
+        for child in self._haproxies:
+            if tasks:
+                child.stop()
+            else:
+                child.disable_restart()  # it keeps serving, and the next supervisor adopts it
+        if not tasks and len(self._sockets) + len(self._descriptors):
+            self._left_running.add(DATAPLANE)  # the tasks need its DNS server
         for name, child in self._children.items():
             # The worker announces the restart, possibly to this node's manager, which therefore stops after it.
             if name not in self._left_running and (tasks or name != MANAGER):
@@ -504,7 +510,7 @@ class Supervisor:
             self._children[MANAGER].stop()
         if any(child.state != STOPPED for name, child in self._children.items() if name not in self._left_running):
             return
-        if self._stop_tasks and self._haproxy.alive:
+        if self._stop_tasks and any(child.alive for child in self._haproxies):
             return
         if self._stop_tasks:
             containers = ContainerShutdown(

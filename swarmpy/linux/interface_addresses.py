@@ -13,7 +13,7 @@ _NLM_F_REQUEST_DUMP = 0x301
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _IFA_F_UNUSABLE = 0x08 | 0x20 | 0x40  # duplicate, deprecated or tentative
 _IFA_F_TEMPORARY = 0x01  # for IPv4, the same bit means secondary
-_RT_SCOPE_UNIVERSE = 0
+_RT_SCOPE_UNIVERSE, _RT_SCOPE_LINK = 0, 253
 _READ_BYTES = 1 << 16
 
 
@@ -25,6 +25,15 @@ def lasting_addresses() -> dict[str, str]:
     Raises:
         OSError: netlink is unavailable.
     """
+    return _read_addresses(only_lasting=True)
+
+
+def all_addresses() -> dict[str, str]:
+    """Like `lasting_addresses`, but only link-local addresses are left out."""
+    return _read_addresses(only_lasting=False)
+
+
+def _read_addresses(*, only_lasting: bool) -> dict[str, str]:
     names = dict(socket.if_nameindex())
     found: dict[str, str] = {}
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as sock:
@@ -37,7 +46,8 @@ def lasting_addresses() -> dict[str, str]:
                 family, _, flags, scope, index = _ADDRESS.unpack_from(body)
                 is_temporary = family == socket.AF_INET6 and flags & _IFA_F_TEMPORARY
                 is_lasting = scope == _RT_SCOPE_UNIVERSE and not (flags & _IFA_F_UNUSABLE or is_temporary)
-                if is_lasting and family in (socket.AF_INET, socket.AF_INET6) and index in names:
+                is_wanted = is_lasting if only_lasting else scope != _RT_SCOPE_LINK
+                if is_wanted and family in (socket.AF_INET, socket.AF_INET6) and index in names:
                     attributes = dict(_split(body[_ADDRESS.size :], _ATTRIBUTE))
                     # On a point-to-point link, IFA_ADDRESS is the peer's.
                     packed = attributes.get(_IFA_LOCAL) or attributes[_IFA_ADDRESS]

@@ -274,6 +274,9 @@ BASELINES: Final = 11
 ENGINE_VOLUMES: Final = 11
 """Minimum feature level at which a known server without a `VOLUME`, such as Redis 8, gets an image volume."""
 
+PROXY_PROTOCOL: Final = 11
+"""Minimum feature level for the PROXY protocol on routes, and for recording all addresses of a node."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

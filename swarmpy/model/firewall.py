@@ -6,6 +6,7 @@ from swarmpy.addresses import BOOTSTRAP_OFFSET, TASK_PORTS, VXLAN_PORT
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort, Transport
 from swarmpy.model.engines import DATABASE_PORTS
+from swarmpy.model.route import EdgeSpec
 
 
 def exposes_database(port: ServicePort) -> bool:
@@ -67,6 +68,14 @@ class PortRule(NamedTuple):
 def manager_rule(control_port: int) -> PortRule:
     """Return the rule for a manager's ports. It has no source, because a joining node's address is unknown."""
     return PortRule("tcp", control_port, control_port + BOOTSTRAP_OFFSET)
+
+
+def route_rules(edge: EdgeSpec) -> list[PortRule]:
+    """Return the rules for the ports of routes. Those for the PROXY protocol are only for the load balancers."""
+    # ufw stores a single address without its prefix length.
+    sources = [cidr.removesuffix("/128" if ":" in cidr else "/32") for cidr in edge.proxy_protocol.sources]
+    rules = [PortRule.for_port("tcp", port) for port in (edge.http_port, edge.https_port)]
+    return rules + [PortRule("tcp", port, port, source) for source in sources for port in edge.proxy_protocol.ports]
 
 
 def tunnel_rule(address: str, data_path_port: int) -> PortRule:

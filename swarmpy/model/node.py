@@ -119,7 +119,8 @@ class NodeDescription(Model, frozen=True):
     a message, with its fix, for each firewall on the host that blocks task traffic. `image_port` is where the node
     serves swarm images to other nodes, on its data address; 0 if it cannot. `firewall` is set once the node has
     checked its ufw, in a swarm that manages its firewalls. `program_faults` has the host's programs that are missing or
-    broken, whether or not the swarm uses them.
+    broken, whether or not the swarm uses them. `addresses` are those from which the host and its containers can connect
+    to other hosts; they are empty if its release does not report them.
     """
 
     hostname: str = ""
@@ -136,6 +137,7 @@ class NodeDescription(Model, frozen=True):
     mesh: MeshReport | None = None
     firewall: FirewallReport | None = None
     program_faults: tuple[ProgramFault, ...] = ()
+    addresses: tuple[str, ...] = ()
 
     @property
     def ufw_problem(self) -> str:

@@ -79,6 +79,8 @@ def required_levels(spec: Spec) -> Iterator[Requirement]:
                 yield "a DNS provider", features.ACME_DNS
             if spec.edge.large_headers is not None:
                 yield "a choice of the limit on headers", features.HEADER_LIMITS
+            if spec.edge.proxy_protocol != DEFAULT_EDGE.proxy_protocol:
+                yield "the PROXY protocol for routes", features.PROXY_PROTOCOL
             if spec.access != DEFAULT_ACCESS:
                 yield "settings for remote users", features.USERS
             if spec.logs != DEFAULT_LOG_SETTINGS:

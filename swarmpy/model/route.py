@@ -105,6 +105,23 @@ class AcmeDnsSpec(Model, frozen=True):
         return bool(self.zone) and f".{name}".endswith(f".{self.zone}")
 
 
+class ProxyProtocolSpec(Model, frozen=True):
+    """Two more ports for routes, on which each connection must start with a PROXY protocol header.
+
+    They admit only the load balancers in `sources` (CIDR), and never a node or a container. Without sources, the ports
+    are closed.
+    """
+
+    sources: tuple[str, ...] = ()
+    http_port: int = 10080
+    https_port: int = 10443
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """The ports that are in use."""
+        return (self.http_port, self.https_port) if self.sources else ()
+
+
 class EdgeSpec(Model, frozen=True):
     """Cluster-wide settings for routes.
 
@@ -129,6 +146,12 @@ class EdgeSpec(Model, frozen=True):
     acme_eab_secret: str = ""
     acme_dns: AcmeDnsSpec = AcmeDnsSpec()
     large_headers: bool | None = None
+    proxy_protocol: ProxyProtocolSpec = ProxyProtocolSpec()
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """All ports on which nodes serve routes."""
+        return (self.http_port, self.https_port, *self.proxy_protocol.ports)
 
     @property
     def has_large_headers(self) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.firewall import PortRule, manager_rule, peer_rules
+from swarmpy.model.firewall import PortRule, manager_rule, peer_rules, route_rules
 
 UFW: Final = "ufw"
 _MESH_DEVICES: Final = '"spmesh*"'
@@ -27,8 +27,8 @@ def needed_rules(spec: ClusterSpec, *, control_port: int, peers: Iterable[str]) 
     """
     rules = [manager_rule(control_port)] if control_port else []
     rules += [PortRule.for_port("udp", spec.mesh.port)] if spec.mesh else []
-    client_ports = (spec.edge.http_port, spec.edge.https_port, spec.access.port if control_port else 0)
-    rules += [PortRule.for_port("tcp", port) for port in client_ports if port]
+    rules += route_rules(spec.edge)
+    rules += [PortRule.for_port("tcp", spec.access.port)] if control_port and spec.access.port else []
     return rules + [rule for peer in peers for rule in peer_rules(peer, spec.data_path_port)]
 
 

@@ -76,7 +76,9 @@ def test_wheel_has_the_files_of_the_dashboard(wheel: Path) -> None:
 
 def test_wheel_has_the_templates_of_haproxy(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
-        assert {"swarmpy/worker/edge/haproxy.cfg", "swarmpy/worker/edge/actions.lua"} <= set(archive.namelist())
+        assert {f"swarmpy/worker/edge/{name}" for name in ("haproxy.cfg", "relay.cfg", "actions.lua")} <= set(
+            archive.namelist()
+        )
 
 
 def test_a_checkout_without_symlinks_gives_the_same_wheel(wheel: Path, tmp_path: Path) -> None:

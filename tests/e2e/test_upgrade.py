@@ -128,7 +128,7 @@ async def test_tasks_keep_running_while_their_nodes_are_upgraded(
 
 
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize("level", [features.HEADER_LIMITS - 1])  # the last release with other rules
+@pytest.mark.parametrize("level", [features.HEADER_LIMITS - 1])  # the first release whose rules are kept
 async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_new_rules(release: Path) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster, aiohttp.ClientSession() as session:
         node, port = cluster.manager, free_port()
@@ -168,6 +168,48 @@ async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_
         await until(lambda: config.read_text() != old_rules, what="the rules are replaced")
         await until(partial(serves, "old.test"), what="the new rules serve the route")
         assert "tune.bufsize 73728" in config.read_text(), "an upgraded swarm keeps its large headers"
+
+
+@pytest.mark.needs("haproxy")
+@pytest.mark.parametrize("level", [features.PROXY_PROTOCOL - 1])
+async def test_an_upgraded_swarm_gets_the_proxy_protocol_without_a_restart_of_haproxy(release: Path) -> None:
+    async with Cluster(workers=1, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
+        node, older = cluster.nodes
+        http, https, proxy_http, proxy_https = (free_port() for _ in range(4))
+        await node.cli("swarm", "update", f"--route-http-port={http}", f"--route-https-port={https}")
+        route = ("--name=web", "--route=web.test:8000,tls=off", "--replicas=0", "--detach")
+        await node.cli("service", "create", *route, "--process", "--", "/bin/sleep", "1000")
+
+        async def problems() -> list[str] | None:
+            nodes = (await node.client.routes.list()).nodes
+            is_current = len(nodes) == 2 and all(status.is_current for status in nodes)
+            return [problem for status in nodes for problem in status.problems] or ["none"] if is_current else None
+
+        await until(problems, what="both nodes serve the route")
+        config, pid = node.state_dir / "run" / haproxy.CONFIG, node.pid("haproxy")
+        old_rules = config.read_text()
+        await asyncio.to_thread(stop_without_tasks, node)
+        await node.close()
+        node.sources = ROOT
+        node.start()
+        await node.ready()
+        await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
+
+        async def has_addresses() -> bool:
+            return sum(bool(row.description.addresses) for row in await node.client.nodes.list()) == 1
+
+        await until(has_addresses, what="the upgraded node's addresses are stored")
+        ports = (f"--route-proxy-protocol-http-port={proxy_http}", f"--route-proxy-protocol-https-port={proxy_https}")
+        refused = await node.cli("swarm", "update", "--route-proxy-protocol-from=192.0.2.0/24", *ports, check=False)
+        assert "does not report its addresses" in refused.err
+        await node.cli("swarm", "update", "--route-proxy-protocol-from=192.0.2.7", *ports)
+        (problem,) = await until(problems, what="both nodes have the setting")
+        assert "too old for the PROXY protocol" in problem
+        assert ["haproxy-proxy-protocol" in each.pids() for each in (node, older)] == [True, False]
+        assert (node.pid("haproxy"), config.read_text()) == (pid, old_rules)
+
+        await node.cli("system", "restart-haproxy")
+        await until(lambda: config.read_text() != old_rules, what="a restart brings the new rules")
 
 
 NEWER_COMMANDS: Final = {

@@ -9,6 +9,7 @@ import os
 import ssl
 import tempfile
 from collections.abc import AsyncIterator, Sequence
+from ipaddress import IPv4Network
 from pathlib import Path
 from socket import IPPROTO_TCP, TCP_CORK
 from typing import Final, NamedTuple
@@ -75,7 +76,8 @@ class App:
 
     `/fail/NAME` is a 500 and `/drop/NAME` closes the connection, in the task with that name; `/crash` closes it in
     any task, and `/truncated` does so in the middle of the body. Other paths respond with the task's name, the path and
-    the request headers, as JSON, and send each request header `X-Reply-NAME` back as NAME.
+    the request headers, as JSON, and send each request header `X-Reply-NAME` back as NAME. `forwarded_for` in the JSON
+    has the lines of that header.
     """
 
     def __init__(self, name: str) -> None:
@@ -126,7 +128,15 @@ class App:
             await self.release.wait()
         headers = {name.lower(): ", ".join(request.headers.getall(name)) for name in request.headers}
         reply = {name.removeprefix("x-reply-"): text for name, text in headers.items() if name.startswith("x-reply-")}
-        return web.json_response({"task": self.name, "path": request.raw_path, "headers": headers}, headers=reply)
+        return web.json_response(
+            {
+                "task": self.name,
+                "path": request.raw_path,
+                "headers": headers,
+                "forwarded_for": request.headers.getall("x-forwarded-for", []),
+            },
+            headers=reply,
+        )
 
 
 def backend(name: str, port: int, service_id: str = "web", **fields: object) -> Backend:
@@ -151,7 +161,9 @@ class SkippingClock(SystemClock):
 class EdgeRig:
     """Plays swarmpyd and the leader for one controller. By default, routes and tasks belong to the service `web`."""
 
-    def __init__(self, directory: Path, data_addr: str = LOCALHOST) -> None:
+    def __init__(self, directory: Path, data_addr: str = LOCALHOST, *, proxy_protocol: bool = False) -> None:
+        self._proxy_protocol = proxy_protocol
+        self.local_sources: list[IPv4Network] = []
         self._data_addr = data_addr
         self.http_port, self.https_port = free_port(), free_port()
         self.haproxy: asyncio.subprocess.Process | None = None
@@ -166,7 +178,7 @@ class EdgeRig:
         self._running = asyncio.create_task(self.controller.run())
 
     def _new_controller(self) -> EdgeController:
-        process = HaproxyProcess(self.directory, [LOCALHOST], self.sync)
+        process = HaproxyProcess(self.directory, [LOCALHOST], self.sync, proxy_protocol=self._proxy_protocol)
         api, state_path = RuntimeApi(process.admin_socket), self.directory / "routes"
         controller = EdgeController(
             process,
@@ -177,12 +189,14 @@ class EdgeRig:
             self.clock,
             self.woken.append,
             lambda: Source(self._data_addr),
+            (lambda: self.local_sources) if self._proxy_protocol else None,
         )
         controller.reset(lambda: None)
         return controller
 
     async def sync(self) -> None:
-        argv = haproxy.command_line(str(self.directory / "run" / haproxy.CONFIG))
+        config = haproxy.PROXY_PROTOCOL_CONFIG if self._proxy_protocol else haproxy.CONFIG
+        argv = haproxy.command_line(str(self.directory / "run" / config))
         if argv != self._argv:
             await self.kill_haproxy()
             self._argv = argv
@@ -210,6 +224,7 @@ class EdgeRig:
         certificates: Sequence[edge_pb2.EdgeCertificate] = (),
         htpasswd: str = "",
         service_id: str = "web",
+        excluded_sources: Sequence[str] = (),
         **settings: object,
     ) -> None:
         """Replace all routes, and wait until they are served."""
@@ -222,6 +237,7 @@ class EdgeRig:
             acme_thumbprint="thumb-print_",
             routes=[edge_pb2.EdgeRoute(service_id=service_id, spec=to_proto(r), htpasswd=htpasswd) for r in routes],
             certificates=certificates,
+            excluded_sources=excluded_sources,
         )
         self.controller.put(update)
         await self._wait_for(lambda: self.controller.status[0] == update.revision)

@@ -23,9 +23,9 @@ def plain(host=HOST, **options):
 
 
 @contextlib.asynccontextmanager
-async def new_rig(data_addr=LOCALHOST):
+async def new_rig(data_addr=LOCALHOST, *, proxy_protocol=False):
     with tempfile.TemporaryDirectory(prefix="edge $#'") as directory:
-        rig = EdgeRig(Path(directory), data_addr)
+        rig = EdgeRig(Path(directory), data_addr, proxy_protocol=proxy_protocol)
         try:
             yield rig
         finally:

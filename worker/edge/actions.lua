@@ -89,6 +89,10 @@ local function parse_address(entry)
     return text:match("^%d+%.%d+%.%d+%.%d+$$") or text:match("^%x*:[%x:.]+$$")
 end
 
+core.register_action("join_forwarded_for", {"http-req"}, function(txn)
+    txn.http:req_set_header("x-forwarded-for", table.concat(txn.http:req_get_headers()["x-forwarded-for"], ", ", 0))
+end)
+
 -- Each proxy appends the address of its own client, so the last entry that is not a trusted proxy is the client, and
 -- the client may have made up those before it. If that entry is unreadable, the client stays unknown.
 core.register_action("find_client", {"http-req"}, function(txn)

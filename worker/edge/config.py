@@ -30,13 +30,16 @@ ADMIN_SOCKET: Final = haproxy.SOCKET.rpartition("/")[2]
 JAIL_DIRECTORY: Final = "jail"
 AUTH_SOCKET: Final = "auth.sock"
 WAKE_SOCKET: Final = "wake.sock"
+RELAY_BACKEND: Final = "relay"
 _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 _BUFFER_MARGIN_KIB: Final = 8  # for the headers that rules add, and for HAProxy's index of the message
+_TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn h2,http/1.1"
 _NODE_SETTING: Final = re.compile(r"^ *(?:bind|uid|gid|maxconn|tune\.bufsize|# source) .*", re.MULTILINE)
 
 # Read on import: an upgrade may replace the files under a running worker, and they only fit the code of their release.
 _CONFIG_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("haproxy.cfg").read_text())
+_RELAY_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("relay.cfg").read_text())
 _SCRIPT_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath(SCRIPT_FILE).read_text())
 
 
@@ -46,6 +49,10 @@ class Listener(NamedTuple):
     address: str
     port: int
     tls: bool
+
+    @property
+    def scheme(self) -> str:
+        return "https" if self.tls else "http"
 
 
 class Site(NamedTuple):
@@ -116,15 +123,21 @@ def backend_names(slot: int) -> tuple[str, str]:
 
 
 def render_config(
-    listeners: Sequence[Listener], *, max_open_files: int, user: tuple[int, int] | None, large_headers: bool = True
+    listeners: Sequence[Listener],
+    *,
+    max_open_files: int,
+    user: tuple[int, int] | None,
+    large_headers: bool = True,
+    public_https_port: int = 0,
 ) -> str:
     """Return the configuration. Its paths are relative to HAProxy's working directory.
 
     Args:
         user: the user and group ID to switch to, in a chroot, once the ports are bound.
+        public_https_port: if it is set, the listeners require the PROXY protocol, and redirects name this port.
     """
     connections = min(MAX_CONNECTIONS, (max_open_files - _RESERVED_FILES) // 3)
-    https_port = next((listener.port for listener in listeners if listener.tls), 443)
+    https_port = public_https_port or next((listener.port for listener in listeners if listener.tls), 443)
     header_kib = LARGE_HEADER_LIMIT_KIB if large_headers else HEADER_LIMIT_KIB
     text = _CONFIG_TEMPLATE.substitute(
         _field_fetches("site", "var(txn.site)", Site._fields, "|")
@@ -137,7 +150,8 @@ def render_config(
         connections=connections,
         open_files=3 * connections + _RESERVED_FILES,
         client_connections=connections // _MAX_CLIENT_SHARE,
-        binds="\n    ".join(map(_bind_line, listeners)),
+        is_behind_relay=int(bool(public_https_port)),
+        binds="\n    ".join(_binds_behind_relay(user) if public_https_port else map(_bind_line, listeners)),
         https_port="" if https_port == 443 else f":{https_port}",
         client_timeout_ms=CLIENT_TIMEOUT_S * 1000,
         grpc_timeout_ms=GRPC_TIMEOUT_S * 1000,
@@ -148,6 +162,8 @@ def render_config(
         script=SCRIPT_FILE,
         script_checksum=binascii.crc32(render_script(is_jailed=user is not None).encode()),
     )
+    if public_https_port:
+        text += _render_relay(listeners, connections // 2, is_jailed=user is not None)  # each client counts twice
     return text + "".join(
         "\n    ".join((f"backend {name} from tasks", *settings, _USE_PINNED_SERVER)) + "\n"
         for slot in range(MAX_ROUTES)
@@ -156,11 +172,11 @@ def render_config(
 
 
 def is_equivalent_old_config(running: str, wanted: str) -> bool:
-    """Return whether `running` is a configuration of 0.4.0 that serves requests as `wanted` does, only more slowly.
+    """Return whether `running` is a configuration of 0.4.0 to 0.6.0 that can serve requests in place of `wanted`.
 
-    Earlier releases set no buffer size, and later ones have `allow` rules.
+    Those add a second X-Forwarded-For line to a trusted proxy's. Earlier releases set no buffer size.
     """
-    return "http-request allow" not in running and _NODE_SETTING.findall(running) == _NODE_SETTING.findall(wanted)
+    return "option forwardfor\n" in running and _NODE_SETTING.findall(running) == _NODE_SETTING.findall(wanted)
 
 
 def render_script(*, is_jailed: bool) -> str:
@@ -180,7 +196,28 @@ def _field_fetches(prefix: str, fetch: str, fields: Sequence[str], separator: st
     return {f"{prefix}_{name}": f"{fetch},field({number},{separator})" for number, name in enumerate(fields, 1)}
 
 
+def _render_relay(listeners: Sequence[Listener], connections: int, *, is_jailed: bool) -> str:
+    binds = (f"{_bind_address(listener)} accept-proxy name {listener.scheme}" for listener in listeners)
+    return _RELAY_TEMPLATE.substitute(
+        binds="\n    ".join(binds),
+        connections=connections,
+        client_connections=connections // _MAX_CLIENT_SHARE,
+        backend=RELAY_BACKEND,
+        directory="" if is_jailed else JAIL_DIRECTORY,
+    )
+
+
+def _binds_behind_relay(user: tuple[int, int] | None) -> tuple[str, str]:
+    options = f"accept-proxy mode 600{f' uid {user[0]}' if user else ''}"
+    return (
+        f"bind unix@{JAIL_DIRECTORY}/http.sock {options}",
+        f"bind unix@{JAIL_DIRECTORY}/https.sock {options}{_TLS_OPTIONS}",
+    )
+
+
 def _bind_line(listener: Listener) -> str:
-    family = " v6only" if ":" in listener.address else ""
-    tls = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn h2,http/1.1" if listener.tls else ""
-    return f"bind {listener.address}:{listener.port}{family}{tls}"
+    return _bind_address(listener) + (_TLS_OPTIONS if listener.tls else "")
+
+
+def _bind_address(listener: Listener) -> str:
+    return f"bind {listener.address}:{listener.port}{' v6only' if ':' in listener.address else ''}"

@@ -20,6 +20,7 @@ from swarmpy.model.stats_report import RouteSample, Traffic
 from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
+from swarmpy.worker.edge.admission import ADMISSION_MAPS, LocalSourceReader, desired_admission, plan_admission
 from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.health import RouteHealthCheck
 from swarmpy.worker.edge.maps import build_table, has_loaded_routes
@@ -38,6 +39,7 @@ from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
 from swarmpy.worker.edge.traffic import RouteTraffic, route_counts_between, traffic_between
 from swarmpy.worker.edge.versions import ResponseCounts, VersionCounter
+from swarmpy.worker.machine.routes import watch_changes
 
 log = structlog.get_logger()
 
@@ -66,31 +68,34 @@ class EdgeController:
     `status` is the revision of the routes in effect, with any problems; `on_status` is called when it changes.
 
     Args:
-        state_path: the file for the routes and certificates.
+        state_path: the file for the routes and certificates; None if another controller stores them.
         saved_endpoints: returns the last endpoints on disk, for a start without managers.
         on_client_waiting: called with the ID of a service that expects a task, every second while requests wait for it.
         source: returns the source address for new servers.
+        read_local_sources: only for the HAProxy with the PROXY protocol, whose ports refuse those networks.
     """
 
     def __init__(
         self,
         process: HaproxyProcess,
         api: RuntimeApi,
-        state_path: Path,
+        state_path: Path | None,
         saved_endpoints: Callable[[], EndpointsUpdate],
         on_status: Callable[[], None],
         clock: Clock,
         on_client_waiting: Callable[[str], None],
         source: Callable[[], Source],
+        read_local_sources: LocalSourceReader | None = None,
     ) -> None:
-        self._source = source
+        self._source, self._read_local_sources = source, read_local_sources
         self._process, self._api, self._clock = process, api, clock
         self._state_path = state_path
         self._saved_endpoints = saved_endpoints
         self._on_status = on_status
         self._on_client_waiting = on_client_waiting
         self._wake = asyncio.Event()
-        self._state = self._saved = load_state(state_path)  # None until the leader sends it; HAProxy is left alone
+        # HAProxy is left alone while the state is None.
+        self._state = self._saved = None if state_path is None else load_state(state_path)
         self._revision = 0
         self._table = build_table(self._state or EMPTY)
         self._endpoints = EndpointTable()
@@ -114,10 +119,9 @@ class EdgeController:
         self.status: tuple[int, tuple[str, ...]] = (0, ())
 
     @property
-    def ports(self) -> tuple[int, ...]:
-        """The ports on which the node serves routes; none while it has no routes."""
-        state = self._state or EMPTY
-        return (state.settings.http_port, state.settings.https_port) if state.routes else ()
+    def state(self) -> EdgeState | None:
+        """What the node should serve; None if it has no copy on disk, until the leader sends it."""
+        return self._state
 
     def status_message(self) -> edge_pb2.EdgeStatus:
         """Return `status` as it is sent to the leader."""
@@ -131,10 +135,13 @@ class EdgeController:
 
     def put(self, update: edge_pb2.EdgeUpdate) -> None:
         """Accept an update of the routes and certificates."""
-        old, new = self._state or EMPTY, apply_update(self._state or EMPTY, update)
+        self.set_state(apply_update(self._state or EMPTY, update), update.revision)
+
+    def set_state(self, new: EdgeState, revision: int) -> None:
+        old = self._state or EMPTY
         if (new.routes, new.settings, new.thumbprint) != (old.routes, old.settings, old.thumbprint):
             self._table = build_table(new)
-        self._state, self._revision = new, update.revision
+        self._state, self._revision = new, revision
         self._is_stale = True
         self._wake.set()
 
@@ -228,6 +235,8 @@ class EdgeController:
         passwords, process = PasswordChecker(self._find_htpasswd), self._process
         async with asyncio.TaskGroup() as group:
             group.create_task(self._health.run())
+            if self._read_local_sources is not None:
+                group.create_task(self._follow_local_sources())
             group.create_task(self._serve_socket(process.auth_socket, passwords.listen))
             group.create_task(
                 self._serve_socket(
@@ -240,6 +249,11 @@ class EdgeController:
                 is_starting = self._contents is None and self._process.is_listening and not self.status[1]
                 delay_s = BUSY_POLL_S if self.busy or is_starting else IDLE_POLL_S
                 await wait_with_timeout(self._clock, delay_s, self._wake.wait())
+
+    async def _follow_local_sources(self) -> None:
+        """Start a pass as soon as a container gets its route, which is before its program starts."""
+        async for _ in watch_changes(self._clock, settle_s=0.0):
+            self._wake.set()
 
     def _find_htpasswd(self, digest: str) -> str:
         loaded = self._loaded or EMPTY  # HAProxy asks about the previous routes until a change is complete
@@ -266,6 +280,7 @@ class EdgeController:
         try:
             if state is not None and self._process.is_listening:
                 busy = await self._drain(await self._reconcile())
+                await self._sync_admission(state)
                 problems += self._rejected.values()
             else:
                 self._contents = None
@@ -334,6 +349,17 @@ class EdgeController:
         self._contents = current
         return current
 
+    async def _sync_admission(self, state: EdgeState) -> None:
+        """Update the sources that may send a PROXY header. This needs no endpoints, and so no manager."""
+        if self._read_local_sources is None:
+            return
+        try:
+            desired = desired_admission(state, await asyncio.to_thread(self._read_local_sources))
+        except OSError as error:
+            raise SwarmError(Code.UNAVAILABLE, f"cannot read the machine's addresses and routes: {error}") from error
+        current = {name: (await self._api.read_map(name)).keys() for name in ADMISSION_MAPS}
+        await self._api.execute(plan_admission(current, desired))
+
     async def _sync_contents(self, current: Contents, desired: Contents) -> None:
         if (interim := with_removed_routes(current, desired)) is not None:
             await self._api.execute(plan_commands(current, interim, self._source()))
@@ -384,7 +410,7 @@ class EdgeController:
 
     async def _save(self, state: EdgeState | None) -> list[str]:
         """Store the state if it has changed, and return the problem if that fails."""
-        if state is None or state is self._saved:
+        if state is None or state is self._saved or self._state_path is None:
             return []
         try:
             if state.routes:

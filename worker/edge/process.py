@@ -24,9 +24,10 @@ from swarmpy.errors import SwarmError
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import json_lines
 from swarmpy.linux.interface_addresses import lasting_addresses
-from swarmpy.model.route import EdgeSpec
+from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.worker.edge import config
+from swarmpy.worker.edge.admission import ADMISSION_MAPS
 from swarmpy.worker.edge.config import Listener
 from swarmpy.worker.edge.maps import MAP_NAMES, has_loaded_routes
 from swarmpy.worker.edge.runtime_api import RuntimeApi
@@ -42,10 +43,14 @@ class ProcessSettings(NamedTuple):
 
     listeners: list[Listener]
     large_headers: bool
+    public_https_port: int = 0
 
 
 def choose_listeners(
-    addresses: Sequence[str], settings: EdgeSpec, current: Sequence[Listener], probe: Callable[[Listener], int]
+    addresses: Sequence[str],
+    settings: EdgeSpec | ProxyProtocolSpec,
+    current: Sequence[Listener],
+    probe: Callable[[Listener], int],
 ) -> tuple[list[Listener], dict[Listener, str]]:
     """Return the listeners to use, and the problems with the others. If a new port is taken, the old one is kept.
 
@@ -55,20 +60,21 @@ def choose_listeners(
     """
     held = {(listener.address, listener.port) for listener in current}
     ports = {False: settings.http_port, True: settings.https_port}
+    flag_prefix = "--route" if isinstance(settings, EdgeSpec) else "--route-proxy-protocol"
     listeners, problems = [], {}
     for wanted in (Listener(address, port, tls) for tls, port in ports.items() for address in addresses):
         error = 0 if (wanted.address, wanted.port) in held else probe(wanted)
         if not error:
             listeners.append(wanted)
         elif error not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) or wanted.address != "::":  # IPv6 may be off
-            problems[wanted] = _describe_bind_error(wanted, error)
+            problems[wanted] = _describe_bind_error(wanted, error, flag_prefix)
             same = (old for old in current if (old.address, old.tls) == (wanted.address, wanted.tls))
             listeners += [old for old in same if old.port not in ports.values()]
     return listeners, problems
 
 
-def _describe_bind_error(listener: Listener, error: int) -> str:
-    option = f"`swarmpy swarm update --route-{'https' if listener.tls else 'http'}-port`"
+def _describe_bind_error(listener: Listener, error: int, flag_prefix: str) -> str:
+    option = f"`swarmpy swarm update {flag_prefix}-{listener.scheme}-port`"
     fixes = {errno.EADDRINUSE: "stop the program that uses it", errno.EACCES: "run swarmpyd as root"}
     return (
         f"cannot listen on port {listener.port} of {listener.address}: {os.strerror(error).lower()}; "
@@ -98,6 +104,7 @@ class HaproxyProcess:
         sync: has swarmpyd start, restart or stop HAProxy to match the file.
         source: the node's address, from which HAProxy connects to tasks outside a mesh.
         find_program_error: returns why the installed HAProxy would not start, if it would not.
+        proxy_protocol: this is the second HAProxy, which serves only the ports with the PROXY protocol.
     """
 
     def __init__(
@@ -107,16 +114,19 @@ class HaproxyProcess:
         sync: Callable[[], Awaitable[None]],
         source: str = "",
         find_program_error: Callable[[], Awaitable[SwarmError | None]] | None = None,
+        *,
+        proxy_protocol: bool = False,
     ) -> None:
         self._sync, self._source, self._find_program_error = sync, source, find_program_error
-        self._addresses = addresses
-        self._config_path = state_dir / "run" / haproxy.CONFIG
+        self._addresses, self._proxy_protocol = addresses, proxy_protocol
+        self._config_path = state_dir / "run" / (haproxy.PROXY_PROTOCOL_CONFIG if proxy_protocol else haproxy.CONFIG)
         self._directory = self._config_path.parent
         self._user = _find_user(self._config_path)
         self._listeners = self._read_listeners()
         self._configured: ProcessSettings | None = None  # what swarmpyd is known to run
+        self._has_old_rules = False
         self.closed_ports: list[int] = []  # those that the last `configure` could not open
-        self.admin_socket = state_dir / "run" / haproxy.SOCKET
+        self.admin_socket = self._directory / config.ADMIN_SOCKET
         self.auth_socket = self._directory / config.JAIL_DIRECTORY / config.AUTH_SOCKET
         self.wake_socket = self._directory / config.JAIL_DIRECTORY / config.WAKE_SOCKET
 
@@ -157,21 +167,24 @@ class HaproxyProcess:
         """
         listeners: list[Listener] = []
         problems: dict[Listener, str] = {}
-        if settings is not None:
+        public_https_port = 0
+        if settings is not None and (settings.proxy_protocol.sources or not self._proxy_protocol):
             # While the node was stopped, another program may have taken a port, and HAProxy would never start.
             is_stopped = self._configured is None and not json_lines.is_listening(str(self.admin_socket))
             current = [] if is_stopped else self._listeners
-            listeners, problems = choose_listeners(self._addresses, settings, current, probe_listener)
+            ports = settings.proxy_protocol if self._proxy_protocol else settings
+            listeners, problems = choose_listeners(self._addresses, ports, current, probe_listener)
+            public_https_port = settings.https_port if self._proxy_protocol else 0
         self.closed_ports = sorted({listener.port for listener in problems})
-        wanted = ProcessSettings(listeners, settings is not None and settings.has_large_headers)
-        if wanted != self._configured:
+        wanted = ProcessSettings(listeners, settings is not None and settings.has_large_headers, public_https_port)
+        if wanted != self._configured or (self._has_old_rules and await self._has_lost_routes()):
             keeps_config = await self._serves_with_old_rules(wanted)
             if listeners and not keeps_config:
                 await self._check_restart(wanted)
             await asyncio.to_thread(self._write_files, wanted, keeps_config=keeps_config)
             self._listeners = listeners
             await self._sync()
-            self._configured = wanted
+            self._configured, self._has_old_rules = wanted, keeps_config
         return list(problems.values())
 
     async def _check_restart(self, wanted: ProcessSettings) -> None:
@@ -186,11 +199,17 @@ class HaproxyProcess:
         """Return whether the last release's HAProxy is serving routes, and may go on doing so."""
         try:
             running = await asyncio.to_thread(self._config_path.read_text)
-            if not config.is_equivalent_old_config(running, await asyncio.to_thread(self._render_config, wanted)):
-                return False
-            return has_loaded_routes(await RuntimeApi(self.admin_socket).read_map("settings"))
-        except (FileNotFoundError, SwarmError):  # it is not running
+        except FileNotFoundError:
             return False
+        rendered = await asyncio.to_thread(self._render_config, wanted)
+        return config.is_equivalent_old_config(running, rendered) and not await self._has_lost_routes()
+
+    async def _has_lost_routes(self) -> bool:
+        """Return whether HAProxy has stopped or restarted, so that another restart cuts no connection."""
+        try:
+            return not has_loaded_routes(await RuntimeApi(self.admin_socket).read_map("settings"))
+        except SwarmError:
+            return not json_lines.is_listening(str(self.admin_socket))
 
     def _read_listeners(self) -> list[Listener]:
         try:
@@ -204,7 +223,7 @@ class HaproxyProcess:
             (self._directory / _LISTENERS_FILE).unlink(missing_ok=True)
             return
         self.create_directories()
-        files = dict.fromkeys((config.CERTIFICATE_LIST, *(f"{name}.map" for name in MAP_NAMES)), "")
+        files = dict.fromkeys((config.CERTIFICATE_LIST, *(f"{name}.map" for name in (*MAP_NAMES, *ADMISSION_MAPS))), "")
         files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None)
         files[config.PLACEHOLDER_FILE] = _new_placeholder_pem(time.time())
         files[_LISTENERS_FILE] = msgspec.json.encode(settings.listeners).decode()
@@ -221,6 +240,7 @@ class HaproxyProcess:
             max_open_files=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
             user=self._user,
             large_headers=settings.large_headers,
+            public_https_port=settings.public_https_port,
         )
         # HAProxy's servers keep their source address, so another one must change the configuration, and restart it.
         first_source = self._directory / _FIRST_SOURCE_FILE

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.edge.config import CERTIFICATE_LIST
+from swarmpy.worker.edge.config import CERTIFICATE_LIST, RELAY_BACKEND
 from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.plan import Command, Contents, Server
 
@@ -98,7 +98,7 @@ class RuntimeApi:
     async def read_contents(self) -> Contents:
         maps = {name: await self.read_map(name) for name in MAP_NAMES}
         _version, _header, *lines = await self._query(("show", "servers", "state"))
-        rows = {Server.parse(row[1], row[3]): row for row in (line.split(" ") for line in lines)}
+        rows = {Server.parse(row[1], row[3]): row for row in map(str.split, lines) if row[1] != RELAY_BACKEND}
         servers = {server: not int(row[6]) & _DISABLED_BY_COMMAND for server, row in rows.items()}
         return Contents(maps, servers, {server: int(row[7]) for server, row in rows.items() if row[7] != "1"})
 
@@ -210,7 +210,7 @@ def _parse_stats(lines: list[str]) -> dict[Server, ServerStats]:
     pick, splits = itemgetter(*indexes), max(indexes) + 1
     stats = {}
     for line in lines:
-        if not line.startswith("#"):
+        if not line.startswith(("#", f"{RELAY_BACKEND},")):
             backend, name, *numbers = pick(line.split(",", splits))
             stats[Server.parse(backend, name)] = _server_stats(*numbers)
     return stats

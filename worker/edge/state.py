@@ -36,12 +36,16 @@ class Route(Model, frozen=True):
 
 
 class EdgeState(Model, frozen=True):
-    """Everything that the leader has sent: routes by address, and PEM texts (chain, then key) by host."""
+    """Everything that the leader has sent: routes by address, and PEM texts (chain, then key) by host.
+
+    `excluded_sources` are the addresses (CIDR) of nodes and containers within the sources for the PROXY protocol.
+    """
 
     settings: EdgeSpec = DEFAULT_EDGE
     thumbprint: str = ""
     routes: dict[str, Route] = msgspec.field(default_factory=dict)
     certificates: dict[str, str] = msgspec.field(default_factory=dict)
+    excluded_sources: tuple[str, ...] = ()
 
     @property
     def http1_hosts(self) -> set[str]:
@@ -65,7 +69,13 @@ def apply_update(state: EdgeState, update: edge_pb2.EdgeUpdate) -> EdgeState:
     for certificate in update.certificates:
         certificates[certificate.host] = (certificate.chain_pem + b"\n" + certificate.key_pem).decode()
     settings = from_proto(update.settings, EdgeSpec)
-    return EdgeState(settings=settings, thumbprint=update.acme_thumbprint, routes=routes, certificates=certificates)
+    return EdgeState(
+        settings=settings,
+        thumbprint=update.acme_thumbprint,
+        routes=routes,
+        certificates=certificates,
+        excluded_sources=tuple(update.excluded_sources),
+    )
 
 
 def load_state(path: Path) -> EdgeState | None:

@@ -29,7 +29,7 @@ class FirewallController:
     Args:
         unsupported: why this node cannot manage the host's firewall; empty if it can.
         control_port: returns the port on which the node listens if it is a manager.
-        route_ports: returns the ports on which the node serves routes.
+        route_rules: returns the rules for the ports on which the node serves routes.
 
     Attributes:
         report: None unless the swarm manages its firewalls and a pass has run.
@@ -43,11 +43,11 @@ class FirewallController:
         rules: NodeUfwRules,
         unsupported: str,
         control_port: Callable[[], int],
-        route_ports: Callable[[], Iterable[int]],
+        route_rules: Callable[[], Iterable[PortRule]],
         clock: Clock,
     ) -> None:
         self._node_id, self._rules, self._unsupported, self._clock = node_id, rules, unsupported, clock
-        self._control_port, self._route_ports = control_port, route_ports
+        self._control_port, self._route_rules = control_port, route_rules
         self._settings: FirewallSettings | None = None
         self._is_known = False
         self._mesh: MeshConfig | None = None
@@ -150,7 +150,7 @@ class FirewallController:
         if settings.is_manager and settings.user_port:
             clients.add(PortRule.for_port("tcp", settings.user_port))
         published = {rule for ports in self._service_ports.values() for rule in plan.ingress_rules(ports)}
-        routes = frozenset(PortRule.for_port("tcp", port) for port in self._route_ports())
+        routes = frozenset(self._route_rules())
         nodes = plan.node_rules(settings, self._control_port(), self._mesh, self._peers.values())
         private = plan.private_ports(task_ports, settings.data_path_port)
         return NeededRules(nodes, frozenset(clients), routes | published, private, routes)

@@ -178,7 +178,7 @@ def _is_closed(port: PortRule, existing: Sequence[UfwRule]) -> bool:
 
 def conflicts(needed: NeededRules, container_ports: Iterable[PortRule], existing: Sequence[UfwRule]) -> Iterator[str]:
     """Yield the conflicts between the user's rules and the swarm's ports that an update leaves, with their fixes."""
-    if closed := [f"{port.first}/tcp" for port in sorted(needed.routes) if _is_closed(port, existing)]:
+    if closed := dict.fromkeys(f"{port.first}/tcp" for port in sorted(needed.routes) if _is_closed(port, existing)):
         yield (
             f"your ufw rules close {' and '.join(closed)}, so clients cannot reach the routes: delete the rule that "
             "`ufw status numbered` shows, or allow your clients with `ufw prepend allow from ADDRESS to any port PORT`"
@@ -211,17 +211,19 @@ def restricted_ports(ports: Iterable[PortRule], existing: Sequence[UfwRule]) -> 
 def still_closed(rules: Iterable[PortRule], present: Collection[PortRule]) -> set[PortRule]:
     """Return the rules for single ports that no present rule includes."""
     return {
-        rule
-        for rule in rules
-        if not any(_covers(one, rule) and (one.source, one.destination) == ("", rule.destination) for one in present)
+        rule for rule in rules if not any(_covers(own, rule) and _addresses(own) == _addresses(rule) for own in present)
     }
+
+
+def _addresses(rule: PortRule) -> tuple[str, str]:
+    return rule.source, rule.destination
 
 
 def merge_ranges(rules: Iterable[PortRule]) -> set[PortRule]:
     """Join the rules for consecutive ports. ufw takes tenths of a second for each rule, and ranges can be published."""
     merged: list[PortRule] = []
-    for rule in sorted(rules, key=lambda rule: (rule.destination, rule)):
-        if merged and rule == PortRule.for_port(merged[-1].protocol, merged[-1].last + 1, merged[-1].destination):
+    for rule in sorted(rules, key=lambda rule: (_addresses(rule), rule)):
+        if merged and rule == merged[-1]._replace(first=merged[-1].last + 1, last=merged[-1].last + 1):
             merged[-1] = merged[-1]._replace(last=rule.last)
         else:
             merged.append(rule)

@@ -17,7 +17,7 @@ MAX_SUBNETS: Final = 256
 SETTLE_S: Final = 0.5
 _READ_CHARACTERS: Final = 1 << 20
 _READ_BYTES: Final = 1 << 16
-_IPV4_ROUTES: Final = 0x40  # RTMGRP_IPV4_ROUTE
+_ROUTE_GROUPS: Final = 0x40 | 0x400  # RTMGRP_IPV4_ROUTE and RTMGRP_IPV6_ROUTE
 MESH_GUARD_METRIC: Final = 2_000_004_788
 """The metric that identifies the `unreachable` route for the mesh's range. Any other route to that range wins."""
 
@@ -64,18 +64,18 @@ def _address(field: str) -> IPv4Address:
     return IPv4Address(socket.ntohl(int(field, 16)))
 
 
-async def watch_changes(clock: Clock) -> AsyncGenerator[None, None]:
+async def watch_changes(clock: Clock, settle_s: float = SETTLE_S) -> AsyncGenerator[None, None]:
     """Yield immediately, then shortly after each route change. Yield nothing if netlink is unavailable."""
     try:
         sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
     except OSError:
         return
     with sock:
-        sock.bind((0, _IPV4_ROUTES))
+        sock.bind((0, _ROUTE_GROUPS))
         while True:
             yield
             await wait_ready(sock, write=False)
-            await clock.sleep(SETTLE_S)
+            await clock.sleep(settle_s)
             _discard_pending(sock)
 
 

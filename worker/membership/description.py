@@ -15,6 +15,7 @@ from swarmpy.model.mesh import MeshReport
 from swarmpy.model.node import Capability, NodeDescription
 from swarmpy.worker.firewall.controller import FirewallController
 from swarmpy.worker.machine import hostname, reboot, routes
+from swarmpy.worker.machine.source_addresses import host_addresses
 from swarmpy.worker.runtime import TaskRuntime
 from swarmpy.worker.session.session import Session
 
@@ -38,6 +39,7 @@ class NodeDescriber:
         self._runtime, self._firewall, self._clock = runtime, firewall, clock
         self._reported_ufw: FirewallReport | None = None
         self._reported_subnets: frozenset[str] = frozenset()
+        self._reported_addresses: frozenset[str] = frozenset()
         self._reported_firewall_problems: tuple[str, ...] = ()
         self._reported_reboot_status: tuple[str, ...] = ()
         self._reported_mesh: MeshReport | None = None
@@ -48,6 +50,7 @@ class NodeDescriber:
     async def describe(self) -> NodeDescription:
         description = await self._runtime.describe()
         self._reported_subnets, self._reported_mesh = frozenset(description.subnets), description.mesh
+        self._reported_addresses = frozenset(description.addresses)
         if description.container_runtime:
             self._lacks_container_runtime.clear()
         else:
@@ -91,11 +94,17 @@ class NodeDescriber:
                     break
 
     async def _report_routes(self, session: Session) -> None:
-        """Report newly routed subnets to the managers, so that they do not allocate them to task networks."""
+        """Report newly routed subnets to the managers, so that they do not allocate them to task networks.
+
+        Report new addresses too, which come with a route, so that the PROXY protocol's ports refuse them.
+        """
         async for _ in routes.watch_changes(self._clock):
             new = frozenset(self._runtime.routed_subnets()) - self._reported_subnets
             if new and session.connected_to:
                 session.resend_description(f"the machine has new routes to {', '.join(sorted(new))}")
+            elif self._reported_addresses and (new := frozenset(host_addresses()) - self._reported_addresses):
+                self._reported_addresses |= new
+                session.resend_description(f"the machine has the new addresses {', '.join(sorted(new))}")
 
     async def _report_firewall_problems(self, session: Session) -> None:
         """Report to the managers when a firewall starts or stops blocking task traffic."""

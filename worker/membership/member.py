@@ -19,6 +19,7 @@ from swarmpy.clock import Clock
 from swarmpy.daemon.node_address import LOST_ADDRESS_FIX, is_local_address
 from swarmpy.errors import Code, SwarmError, node_removed, precondition
 from swarmpy.metrics import EventLoopLagMonitor
+from swarmpy.model.firewall import PortRule
 from swarmpy.model.node import NodeSecurity
 from swarmpy.model.states import NodeRole, TaskState
 from swarmpy.model.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
@@ -133,12 +134,12 @@ class ClusterComponents:
             listen_addr = self.credentials.identity.listen_addr
             return parse_address(listen_addr, "the listen address").port if listen_addr else CONTROL_PORT
 
-        def route_ports() -> tuple[int, ...]:
-            return () if self.edge.controller is None else self.edge.controller.ports
+        def route_rules() -> list[PortRule]:
+            return self.edge.firewall_rules()
 
         rules = NodeUfwRules.of_node(self._node_env, node_key(self._node_env.state_dir))
         unsupported = ufw_unsupported_reason(self._node_env)
-        return FirewallController(node_id, rules, unsupported, control_port, route_ports, self._clock)
+        return FirewallController(node_id, rules, unsupported, control_port, route_rules, self._clock)
 
     def _make_peer_monitor(self) -> PeerMonitor:
         node_id, source = self.credentials.identity.node_id, self._node_env.data_addr
@@ -267,6 +268,7 @@ class ClusterComponents:
 
     def _report_edge(self, status: EdgeStatus) -> None:
         self.session.report_edge(status)
+        self.firewall.wake()
 
     def _session_opened(self) -> None:
         self.edge.on_session_start()

@@ -73,7 +73,8 @@ class ProgramMonitor:
             containerd: None on a node without containers.
         """
         self._installed = {program.name: InstalledProgram(program, environ) for program in programs}
-        self._known_path, self._haproxy_socket = state_dir / KNOWN_PROGRAMS_FILE, state_dir / "run" / haproxy.SOCKET
+        self._known_path = state_dir / KNOWN_PROGRAMS_FILE
+        self._haproxy_sockets = [state_dir / "run" / name for name in (haproxy.SOCKET, haproxy.PROXY_PROTOCOL_SOCKET)]
         self._known = _read_names(self._known_path)
         self._containerd_socket = None if containerd is None else containerd.socket
         is_own = containerd is not None and containerd.private
@@ -185,12 +186,14 @@ class ProgramMonitor:
         async with self._lock:
             await self._check_containerd(has_failed_start=has_failed_start)
             installed_haproxy = self._installed[table.HAPROXY.name]
-            haproxy_state = await asyncio.to_thread(inspect_process, self._haproxy_socket, installed_haproxy.path)
-            is_haproxy_running = haproxy_state is not ProcessState.STOPPED
+            states = await asyncio.to_thread(
+                lambda: {inspect_process(path, installed_haproxy.path) for path in self._haproxy_sockets}
+            )
+            is_haproxy_running = states != {ProcessState.STOPPED}
             present = {name for name, installed in self._installed.items() if installed.path}
             await self._remember(present | ({table.HAPROXY.name} if is_haproxy_running else set()))
             faults = tuple(self._find_faults())
-            if installed_haproxy.path and installed_haproxy.fault is None and haproxy_state is ProcessState.OUTDATED:
+            if installed_haproxy.path and installed_haproxy.fault is None and ProcessState.OUTDATED in states:
                 faults += (_OUTDATED_HAPROXY,)
             self._publish(faults, can_serve_routes=installed_haproxy.fault is None or is_haproxy_running)
 

@@ -16,11 +16,13 @@ from swarmpy.daemon import haproxy
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.firewall import PortRule, route_rules
 from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.stats_report import RouteSample, Traffic
 from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
+from swarmpy.worker.machine.source_addresses import local_sources
 from swarmpy.worker.programs.monitor import ProgramMonitor
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 
@@ -36,9 +38,10 @@ STATE_FILE: Final = "worker/routes.msgpack"
 
 
 class RouteUpdateForwarder:
-    """Passes updates of routes to the `controller`, and its status to `report`.
+    """Passes updates of routes to the controllers, and their combined status and counters to the session.
 
-    A node whose HAProxy is unusable gets no routes, but reports that problem.
+    The first controller stores the routes. A second one serves them on the ports with the PROXY protocol, once the
+    swarm has those. A node whose HAProxy is unusable gets no routes, but reports that problem.
     """
 
     def __init__(
@@ -56,63 +59,92 @@ class RouteUpdateForwarder:
         self._endpoints = endpoints
         self._report = report
         self._clock = clock
-        self._has_controller = asyncio.Event()
-        self.controller: EdgeController | None = None
+        self._controllers: list[EdgeController] = []
+        self._unstarted: asyncio.Queue[EdgeController] = asyncio.Queue(2)
         if _has_served_routes(node_env.state_dir):
-            self._create_controller()
+            self._add_controller(proxy_protocol=False)
+            self._share_state(revision=0)
 
     @property
     def problems(self) -> tuple[str, ...]:
         if problem := self._programs.haproxy_problem:
             return (problem,)
-        return () if self.controller is None else self.controller.status[1]
+        return tuple(dict.fromkeys(problem for controller in self._controllers for problem in controller.status[1]))
+
+    def firewall_rules(self) -> list[PortRule]:
+        """Return the rules for the ports on which the node serves routes; none while it has no routes."""
+        state = self._controllers[0].state if self._controllers else None
+        return route_rules(state.settings) if state is not None and state.routes else []
 
     async def run(self) -> None:
-        """Run the controller, once there is one, until cancelled."""
-        await self._has_controller.wait()
-        assert self.controller is not None, "the event is set after the controller"
-        await self.controller.run()
+        """Run the controllers, once they exist, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                controller = await self._unstarted.get()
+                group.create_task(controller.run())
 
     def put(self, update: edge_pb2.EdgeUpdate) -> None:
-        if self.controller is not None or update.routes:
-            (self.controller or self._create_controller()).put(update)
+        if update.routes and not self._controllers:
+            self._add_controller(proxy_protocol=False)
+        if self._controllers:
+            self._controllers[0].put(update)
+            self._share_state(update.revision)
 
     def set_unresponsive(self, ports: frozenset[tuple[str, int]]) -> None:
-        if self.controller is not None:
-            self.controller.set_unresponsive(ports)
+        for controller in self._controllers:
+            controller.set_unresponsive(ports)
 
     def on_session_start(self) -> None:
         """Report that this node has routes, so that the leader sends an update even if it has none, or a problem."""
-        if self.controller is not None:
-            self.controller.on_session_start()
-        if self.controller is not None or self.problems:
+        for controller in self._controllers:
+            controller.on_session_start()
+        if self._controllers or self.problems:
             self._report_status()
 
     async def take_traffic(self) -> tuple[Traffic, ...] | None:
         """Return the counts of the load balancer and of HAProxy since the previous call, or None if unknown."""
-        routed = () if self.controller is None else await self.controller.take_traffic()
-        if routed is None:
-            return None  # not zero, which would let the autoscaler stop a service that is in use
-        balanced = await self._endpoints.take_traffic()
-        return None if balanced is None else balanced + routed
+        rows: tuple[Traffic, ...] = ()
+        sources: tuple[EdgeController | EndpointUpdateForwarder, ...] = (*self._controllers, self._endpoints)
+        for source in sources:
+            if (counted := await source.take_traffic()) is None:
+                return None  # not zero, which would let the autoscaler stop a service that is in use
+            rows = counted + rows
+        return rows
 
     async def take_version_counts(self) -> tuple[VersionCounts, ...]:
         """Return the requests by version through the load balancer and HAProxy since the previous call."""
         rows = await self._endpoints.take_version_counts()
-        return rows if self.controller is None else merge_counts(rows + await self.controller.take_version_counts())
+        for controller in self._controllers:
+            rows = merge_counts(rows + await controller.take_version_counts())
+        return rows
 
     async def take_route_sample(self) -> RouteSample | None:
-        return None if self.controller is None else await self.controller.take_route_sample()
+        samples = [sample for controller in self._controllers if (sample := await controller.take_route_sample())]
+        rows = tuple(row for sample in samples for row in sample.rows)  # the leader adds up those of one route
+        return RouteSample(samples[0].elapsed_s, rows) if samples else None
 
     async def read_route_traffic(self) -> list[RouteTraffic]:
-        return [] if self.controller is None else await self.controller.read_route_traffic()
+        return [row for controller in self._controllers for row in await controller.read_route_traffic()]
 
     def _report_status(self) -> None:
-        status = edge_pb2.EdgeStatus() if self.controller is None else self.controller.status_message()
+        status, *others = [controller.status_message() for controller in self._controllers] or [edge_pb2.EdgeStatus()]
+        for other in others:
+            status.revision = min(status.revision, other.revision)
+            status.closed_ports.extend(other.closed_ports)
         status.problems[:] = self.problems
         self._report(status)
 
-    def _create_controller(self) -> EdgeController:
+    def _share_state(self, revision: int) -> None:
+        """Pass the routes to the second controller. It is created if it has ports to open, or an HAProxy to stop."""
+        if (state := self._controllers[0].state) is None:
+            return
+        config = self._node_env.state_dir / "run" / haproxy.PROXY_PROTOCOL_CONFIG
+        if len(self._controllers) == 1 and (state.settings.proxy_protocol.sources or config.exists()):
+            self._add_controller(proxy_protocol=True)
+        for controller in self._controllers[1:]:
+            controller.set_state(state, revision)
+
+    def _add_controller(self, *, proxy_protocol: bool) -> None:
         from swarmpy.worker.edge.controller import EdgeController
         from swarmpy.worker.edge.plan import Source
         from swarmpy.worker.edge.runtime_api import RuntimeApi
@@ -121,20 +153,22 @@ class RouteUpdateForwarder:
             layout = self._mesh.layout
             return Source(self._node_env.data_addr, None if layout is None else layout.subnet)
 
-        state_dir, process = self._node_env.state_dir, _make_process(self._node_env, self._programs)
-        self.controller = EdgeController(
+        state_dir = self._node_env.state_dir
+        process = _make_process(self._node_env, self._programs, proxy_protocol=proxy_protocol)
+        controller = EdgeController(
             process,
             RuntimeApi(process.admin_socket),
-            state_dir / STATE_FILE,
+            None if proxy_protocol else state_dir / STATE_FILE,
             partial(_load_endpoints, state_dir),
             self._report_status,
             self._clock,
             self._endpoints.report_waiting_client,
             source,
+            partial(local_sources, self._node_env.public_addr) if proxy_protocol else None,
         )
-        self._endpoints.add_table(self.controller)
-        self._has_controller.set()
-        return self.controller
+        self._controllers.append(controller)
+        self._endpoints.add_table(controller)
+        self._unstarted.put_nowait(controller)
 
 
 async def erase_routes(node_env: NodeEnvironment) -> None:
@@ -143,16 +177,20 @@ async def erase_routes(node_env: NodeEnvironment) -> None:
     if _has_served_routes(node_env.state_dir) or (node_env.state_dir / "run" / haproxy.CONFIG).parent.exists():
         try:
             await asyncio.to_thread((node_env.state_dir / STATE_FILE).unlink, missing_ok=True)
-            await _make_process(node_env).configure(None)
+            for proxy_protocol in (True, False):
+                await _make_process(node_env, proxy_protocol=proxy_protocol).configure(None)
         except (SwarmError, OSError) as error:
             log.error("routes_erase_failed", error=str(error))
 
 
 def _has_served_routes(state_dir: Path) -> bool:
-    return (state_dir / STATE_FILE).exists() or (state_dir / "run" / haproxy.CONFIG).exists()
+    configs = (state_dir / "run" / name for name in (haproxy.CONFIG, haproxy.PROXY_PROTOCOL_CONFIG))
+    return any(path.exists() for path in (state_dir / STATE_FILE, *configs))
 
 
-def _make_process(node_env: NodeEnvironment, programs: ProgramMonitor | None = None) -> HaproxyProcess:
+def _make_process(
+    node_env: NodeEnvironment, programs: ProgramMonitor | None = None, *, proxy_protocol: bool
+) -> HaproxyProcess:
     from swarmpy.worker.edge.process import HaproxyProcess
 
     async def sync() -> None:
@@ -164,7 +202,9 @@ def _make_process(node_env: NodeEnvironment, programs: ProgramMonitor | None = N
 
     addresses = default_publish_addresses(node_env.state_dir, node_env.data_addr)
     find_error = None if programs is None else partial(programs.find_error, (ProgramUse.ROUTES,))
-    return HaproxyProcess(node_env.state_dir, addresses, sync, node_env.public_addr, find_error)
+    return HaproxyProcess(
+        node_env.state_dir, addresses, sync, node_env.public_addr, find_error, proxy_protocol=proxy_protocol
+    )
 
 
 def _load_endpoints(state_dir: Path) -> EndpointsUpdate:

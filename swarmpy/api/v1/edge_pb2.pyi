@@ -146,6 +146,7 @@ class EdgeUpdate(_message.Message):
     REMOVED_ROUTES_FIELD_NUMBER: _builtins.int
     CERTIFICATES_FIELD_NUMBER: _builtins.int
     REMOVED_CERTIFICATES_FIELD_NUMBER: _builtins.int
+    EXCLUDED_SOURCES_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """comparable only within one session"""
     complete: _builtins.bool
@@ -169,6 +170,10 @@ class EdgeUpdate(_message.Message):
     def removed_certificates(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """hosts"""
 
+    @_builtins.property
+    def excluded_sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """In every update: the addresses of nodes and containers that lie within `settings.proxy_protocol.sources`."""
+
     def __init__(
         self,
         *,
@@ -180,10 +185,11 @@ class EdgeUpdate(_message.Message):
         removed_routes: _abc.Iterable[Global___EdgeRouteKey] | None = ...,
         certificates: _abc.Iterable[Global___EdgeCertificate] | None = ...,
         removed_certificates: _abc.Iterable[_builtins.str] | None = ...,
+        excluded_sources: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acme_thumbprint", b"acme_thumbprint", "certificates", b"certificates", "complete", b"complete", "removed_certificates", b"removed_certificates", "removed_routes", b"removed_routes", "revision", b"revision", "routes", b"routes", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acme_thumbprint", b"acme_thumbprint", "certificates", b"certificates", "complete", b"complete", "excluded_sources", b"excluded_sources", "removed_certificates", b"removed_certificates", "removed_routes", b"removed_routes", "revision", b"revision", "routes", b"routes", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

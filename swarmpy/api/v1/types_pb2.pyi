@@ -3709,6 +3709,7 @@ class NodeDescription(_message.Message):
     MESH_FIELD_NUMBER: _builtins.int
     FIREWALL_FIELD_NUMBER: _builtins.int
     PROGRAM_FAULTS_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     engine_version: _builtins.str
     container_runtime: _builtins.str
@@ -3738,6 +3739,10 @@ class NodeDescription(_message.Message):
     def firewall(self) -> Global___FirewallReport: ...
     @_builtins.property
     def program_faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProgramFault]: ...
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of the host's interfaces, except those for containers"""
+
     def __init__(
         self,
         *,
@@ -3755,10 +3760,11 @@ class NodeDescription(_message.Message):
         mesh: Global___MeshReport | None = ...,
         firewall: Global___FirewallReport | None = ...,
         program_faults: _abc.Iterable[Global___ProgramFault] | None = ...,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["firewall", b"firewall", "mesh", b"mesh", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall", b"firewall", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "image_port", b"image_port", "mesh", b"mesh", "platform", b"platform", "program_faults", b"program_faults", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall", b"firewall", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "image_port", b"image_port", "mesh", b"mesh", "platform", b"platform", "program_faults", b"program_faults", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4500,6 +4506,7 @@ class EdgeSpec(_message.Message):
     ACME_EAB_SECRET_FIELD_NUMBER: _builtins.int
     ACME_DNS_FIELD_NUMBER: _builtins.int
     LARGE_HEADERS_FIELD_NUMBER: _builtins.int
+    PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
     http_port: _builtins.int
     https_port: _builtins.int
     access_log: _builtins.bool
@@ -4518,6 +4525,10 @@ class EdgeSpec(_message.Message):
     def acme_dns(self) -> Global___AcmeDnsSpec:
         """an update without it keeps the current one"""
 
+    @_builtins.property
+    def proxy_protocol(self) -> Global___ProxyProtocolSpec:
+        """likewise"""
+
     def __init__(
         self,
         *,
@@ -4533,10 +4544,11 @@ class EdgeSpec(_message.Message):
         acme_eab_secret: _builtins.str = ...,
         acme_dns: Global___AcmeDnsSpec | None = ...,
         large_headers: _builtins.bool | None = ...,
+        proxy_protocol: Global___ProxyProtocolSpec | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_http_port", b"_http_port", "_https_port", b"_https_port", "_large_headers", b"_large_headers", "acme_dns", b"acme_dns", "http_port", b"http_port", "https_port", b"https_port", "large_headers", b"large_headers"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_http_port", b"_http_port", "_https_port", b"_https_port", "_large_headers", b"_large_headers", "acme_dns", b"acme_dns", "http_port", b"http_port", "https_port", b"https_port", "large_headers", b"large_headers", "proxy_protocol", b"proxy_protocol"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http_port", b"_http_port", "_https_port", b"_https_port", "_large_headers", b"_large_headers", "access_log", b"access_log", "acme_ca_pem", b"acme_ca_pem", "acme_directory", b"acme_directory", "acme_dns", b"acme_dns", "acme_eab_kid", b"acme_eab_kid", "acme_eab_secret", b"acme_eab_secret", "acme_email", b"acme_email", "constraints", b"constraints", "http_port", b"http_port", "https_port", b"https_port", "large_headers", b"large_headers", "trusted_proxies", b"trusted_proxies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http_port", b"_http_port", "_https_port", b"_https_port", "_large_headers", b"_large_headers", "access_log", b"access_log", "acme_ca_pem", b"acme_ca_pem", "acme_directory", b"acme_directory", "acme_dns", b"acme_dns", "acme_eab_kid", b"acme_eab_kid", "acme_eab_secret", b"acme_eab_secret", "acme_email", b"acme_email", "constraints", b"constraints", "http_port", b"http_port", "https_port", b"https_port", "large_headers", b"large_headers", "proxy_protocol", b"proxy_protocol", "trusted_proxies", b"trusted_proxies"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__http_port: _TypeAlias = _typing.Literal["http_port"]  # noqa: Y015
     _WhichOneofArgType__http_port: _TypeAlias = _typing.Literal["_http_port", b"_http_port"]  # noqa: Y015
@@ -4552,6 +4564,39 @@ class EdgeSpec(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__large_headers) -> _WhichOneofReturnType__large_headers | None: ...
 
 Global___EdgeSpec: _TypeAlias = EdgeSpec  # noqa: Y015
+
+@_typing.final
+class ProxyProtocolSpec(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOURCES_FIELD_NUMBER: _builtins.int
+    HTTP_PORT_FIELD_NUMBER: _builtins.int
+    HTTPS_PORT_FIELD_NUMBER: _builtins.int
+    http_port: _builtins.int
+    https_port: _builtins.int
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        sources: _abc.Iterable[_builtins.str] | None = ...,
+        http_port: _builtins.int | None = ...,
+        https_port: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_http_port", b"_http_port", "_https_port", b"_https_port", "http_port", b"http_port", "https_port", b"https_port"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http_port", b"_http_port", "_https_port", b"_https_port", "http_port", b"http_port", "https_port", b"https_port", "sources", b"sources"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__http_port: _TypeAlias = _typing.Literal["http_port"]  # noqa: Y015
+    _WhichOneofArgType__http_port: _TypeAlias = _typing.Literal["_http_port", b"_http_port"]  # noqa: Y015
+    _WhichOneofReturnType__https_port: _TypeAlias = _typing.Literal["https_port"]  # noqa: Y015
+    _WhichOneofArgType__https_port: _TypeAlias = _typing.Literal["_https_port", b"_https_port"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__http_port) -> _WhichOneofReturnType__http_port | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__https_port) -> _WhichOneofReturnType__https_port | None: ...
+
+Global___ProxyProtocolSpec: _TypeAlias = ProxyProtocolSpec  # noqa: Y015
 
 @_typing.final
 class ClusterSpec(_message.Message):

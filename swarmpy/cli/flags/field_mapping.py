@@ -32,6 +32,9 @@ _FLAGS_BY_FIELD: Final = {
     "edge.https_port": "route-https-port",
     "edge.constraints": "route-constraint",
     "edge.trusted_proxies": "route-trusted-proxy",
+    "proxy_protocol.sources": "route-proxy-protocol-from",
+    "proxy_protocol.http_port": "route-proxy-protocol-http-port",
+    "proxy_protocol.https_port": "route-proxy-protocol-https-port",
     "edge.acme_ca_pem": "acme-ca-file",
 }
 """The flags of containers, networks and the cluster whose names differ from their fields, by the path's suffix."""

@@ -79,6 +79,8 @@ def _print_ports(session: Session, spec: ClusterSpec, *, is_converting: bool = F
     rules[f"{spec.edge.http_port}/tcp, {spec.edge.https_port}/tcp"] = (
         "from clients, along with the ports that you publish"
     )
+    if ports_for_balancers := ", ".join(f"{port}/tcp" for port in spec.edge.proxy_protocol.ports):
+        rules[ports_for_balancers] = f"from {', '.join(spec.edge.proxy_protocol.sources)}"
     if spec.firewall:
         session.echo("If your provider has a firewall too, it must allow:")
     else:

@@ -159,6 +159,9 @@ def settings(session: Session, as_json: bool) -> None:
         ["--route-https-port", str(edge.https_port)],
         ["--route-constraint", ", ".join(edge.constraints)],
         ["--route-trusted-proxy", ", ".join(edge.trusted_proxies)],
+        ["--route-proxy-protocol-from", ", ".join(edge.proxy_protocol.sources)],
+        ["--route-proxy-protocol-http-port", str(edge.proxy_protocol.http_port)],
+        ["--route-proxy-protocol-https-port", str(edge.proxy_protocol.https_port)],
         ["--route-access-log", str(edge.access_log).lower()],
         ["--route-large-headers", str(edge.has_large_headers).lower()],
     ]
@@ -180,6 +183,9 @@ def _settings_document(edge: EdgeSpec) -> dict[str, Any]:
         "HTTPSPort": edge.https_port,
         "Constraints": edge.constraints,
         "TrustedProxies": edge.trusted_proxies,
+        "ProxyProtocolFrom": edge.proxy_protocol.sources,
+        "ProxyProtocolHTTPPort": edge.proxy_protocol.http_port,
+        "ProxyProtocolHTTPSPort": edge.proxy_protocol.https_port,
         "AccessLog": edge.access_log,
         "LargeHeaders": edge.has_large_headers,
     }

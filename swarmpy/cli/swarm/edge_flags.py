@@ -44,6 +44,15 @@ EDGE_FLAGS: Final = (
         "a change closes all connections to routes",
     ),
     Flag(
+        "route-proxy-protocol-from",
+        "CIDR",
+        "Load balancer that may connect to two more ports, which require the PROXY protocol; replaces the list, empty "
+        "closes the ports",
+        many=True,
+    ),
+    Flag("route-proxy-protocol-http-port", "PORT", "Port for HTTP with the PROXY protocol (default: 10080)"),
+    Flag("route-proxy-protocol-https-port", "PORT", "Port for HTTPS with the PROXY protocol (default: 10443)"),
+    Flag(
         "route-trusted-proxy",
         "CIDR",
         "Proxy whose X-Forwarded-* headers are kept; replaces the list, empty clears it",
@@ -86,11 +95,17 @@ def apply_user_port_flags(access: AccessSpec, flags: FlagValues) -> AccessSpec:
 
 def apply_edge_flags(edge: EdgeSpec, flags: FlagValues) -> EdgeSpec:
     """Return `edge` with the given flags applied."""
+    proxy_protocol = {
+        "sources": _parse_list(flags, "route-proxy-protocol-from", normalize_network),
+        "http_port": flags.number("route-proxy-protocol-http-port", lowest=1, highest=65_535),
+        "https_port": flags.number("route-proxy-protocol-https-port", lowest=1, highest=65_535),
+    }
     values: dict[str, Any] = {
         "http_port": flags.number("route-http-port", lowest=1, highest=65_535),
         "https_port": flags.number("route-https-port", lowest=1, highest=65_535),
         "constraints": _parse_list(flags, "route-constraint", normalize_constraint),
         "trusted_proxies": _parse_list(flags, "route-trusted-proxy", normalize_network),
+        "proxy_protocol": _with_given(edge.proxy_protocol, proxy_protocol),
         "access_log": flags.optional_bool("route-access-log"),
         "large_headers": flags.optional_bool("route-large-headers"),
         "acme_email": flags.text("acme-email"),

@@ -109,7 +109,7 @@ def _check_address_pools(spec: ClusterSpec) -> Iterator[Problem]:
 def check_user_port(spec: ClusterSpec) -> Iterator[Problem]:
     port, names = spec.access.port, spec.access.names
     taken = {CONTROL_PORT: "nodes", CONTROL_PORT + BOOTSTRAP_OFFSET: "joining nodes"}
-    taken |= {spec.edge.http_port: "routes", spec.edge.https_port: "routes"}
+    taken |= dict.fromkeys(spec.edge.ports, "routes")
     if not 0 <= port <= 65535:
         yield Problem("access.port", f"{port} is out of range: use 1 to 65535, or 0 to close the port")
     elif port and port in taken:

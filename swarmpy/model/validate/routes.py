@@ -38,6 +38,8 @@ _DIRECTORY: Final = re.compile(r"https://(?:[A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:]+
 _PROVIDER: Final = re.compile(r"(?!auto$)[a-z0-9]{1,40}")
 """The library's `auto` would send the credentials to whichever provider it guesses."""
 _KEY_ID: Final = re.compile(r"[!-~]{1,1000}")
+_IPV4_MAPPED: Final = ip_network("::ffff:0:0/96")
+"""HAProxy matches IPv4 addresses against the IPv6 networks that overlap this one."""
 
 
 def check_routes(spec: ServiceSpec) -> Iterator[Problem]:
@@ -155,9 +157,26 @@ def check_edge(edge: EdgeSpec) -> Iterator[Problem]:
         except SwarmError as error:
             yield Problem("edge.constraints", error.message)
     yield from _check_networks("edge.trusted_proxies", edge.trusted_proxies)
+    yield from _check_proxy_protocol(edge)
     yield from _check_acme(edge)
     if edge.acme_dns != AcmeDnsSpec():
         yield from _check_acme_dns("edge.acme_dns", edge.acme_dns)
+
+
+def _check_proxy_protocol(edge: EdgeSpec) -> Iterator[Problem]:
+    spec, path = edge.proxy_protocol, "edge.proxy_protocol"
+    for field, port in (("http_port", spec.http_port), ("https_port", spec.https_port)):
+        yield from _check_port(f"{path}.{field}", port)
+        if spec.sources and edge.ports.count(port) > 1:
+            yield Problem(f"{path}.{field}", f"{port} is also another port for routes: use four different ports")
+    yield from _check_networks(f"{path}.sources", spec.sources)
+    for network in map(ip_network, filter(_is_canonical_network, spec.sources)):
+        if network.prefixlen == 0 or network.overlaps(_IPV4_MAPPED):
+            yield Problem(
+                f"{path}.sources",
+                f"{network} would let other hosts forge a client's address: list the load balancer's addresses or its "
+                "subnet, such as 10.0.0.2 or 10.0.0.0/24",
+            )
 
 
 def _check_acme(edge: EdgeSpec) -> Iterator[Problem]:

@@ -136,6 +136,15 @@ async def test_forwarded_headers_are_accepted_only_from_trusted_proxies(rig):
     assert headers["x-forwarded-proto"] == "https"
 
 
+async def test_a_task_gets_one_line_of_x_forwarded_for(rig):
+    chains = {(): "", ("10.1.1.1",): "10.1.1.1, ", ("a, b", "%[src]", "c"): "a, b, %[src], c, "}
+    for trusted_proxies in ((), ("127.0.0.0/8",)):
+        await rig.set_routes(plain(), trusted_proxies=trusted_proxies)
+        for lines, chain in chains.items():
+            seen = await seen_by_task(rig, HOST, "/", *(f"X-Forwarded-For: {line}" for line in lines))
+            assert seen["forwarded_for"] == [f"{chain if trusted_proxies else ''}{LOCALHOST}"]
+
+
 async def test_a_client_cannot_declare_the_forwarded_headers_hop_by_hop(rig):
     await rig.set_routes(plain())
     for headers in (["Connection: X-Forwarded-For"], ["Connection: upgrade, x-forwarded-for", "Upgrade: tcp"]):

@@ -18,6 +18,7 @@ from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_progress import awaited_action, is_update_open
 from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.route import ProxyProtocolSpec
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, OmittedSettings, ServiceSpec, UpdateConfig
@@ -83,13 +84,16 @@ class Operations(Actor):
 
     @operation(0.25)
     async def switch_defaults(self) -> None:
-        """Switch the swarm's defaults, firewalls and limit on headers. Only safe defaults keep sharers together."""
+        """Switch the swarm's defaults, firewalls and settings for routes. Only safe defaults keep sharers together."""
         has_sharers = len(self.model.services) > len(SERVICE_NAMES)
         defaults = Defaults.SAFE if has_sharers or self.rng.random() < 0.75 else Defaults.DOCKER
         self.model.update_protection(self.cluster, is_safe=defaults is Defaults.SAFE)
         before, cluster = self._specs(), get_cluster(self.cluster.store.view())
         spec = replace(cluster.spec, defaults=defaults, firewall=defaults is Defaults.SAFE)
-        spec = replace(spec, edge=replace(spec.edge, large_headers=defaults is Defaults.DOCKER))
+        balancers = ProxyProtocolSpec(("198.51.100.1/32" if defaults is Defaults.SAFE else "198.51.100.2/32",))
+        spec = replace(
+            spec, edge=replace(spec.edge, large_headers=defaults is Defaults.DOCKER, proxy_protocol=balancers)
+        )
         await self._call(ADMIN, "UpdateCluster", version=cluster.version, spec=to_proto(spec))
         assert self._specs() == before, "rule 1: switching the defaults changed a service"
 

@@ -10,9 +10,12 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.manager.certificates.rows import store_certificate
 from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet, EdgeSubscription
-from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import Capability, NodeSpec
-from swarmpy.model.route import EdgeSpec, RouteSpec
+from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES
+from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.network import Network, NetworkAddress, NetworkSpec
+from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec, RouteSpec
+from swarmpy.model.states import NetworkDriver
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from tests.support.certificates import set_routes, set_secret, set_settings
 from tests.support.dispatcher_harness import run_dispatcher
@@ -122,6 +125,24 @@ async def test_an_older_node_refuses_what_it_cannot_encrypt_and_is_reported(lead
     edge.refresh(leader.store.view())
     update = EdgeSubscription().take_update(leader.store.view(), edge, upgraded)
     assert ([route.spec.maintenance for route in update.routes], edge.release_problems(upgraded)) == ([False] * 2, ())
+
+
+async def test_the_listed_addresses_of_nodes_and_of_containers_on_the_lan_are_excluded(leader):
+    await set_settings(leader.store, EdgeSpec(proxy_protocol=ProxyProtocolSpec(("10.9.0.0/24", "fd00::/64"))))
+    await set_routes(leader.store, A)
+    await put(leader.store, NETWORKS, Network(id="lan", spec=NetworkSpec(name="lan", driver=NetworkDriver.MACVLAN)))
+    async with leader.worker(edge=True) as worker:
+        assert list((await worker.next("edge")).excluded_sources) == []
+        description = NodeDescription(addresses=("10.9.0.3", "192.0.2.1", "fd00::3"))
+        await put(leader.store, NODES, Node(id="other", addr="10.9.0.2", description=description))
+        of_node = ["10.9.0.2/32", "10.9.0.3/32", "fd00::3/128"]
+        assert list((await worker.next("edge")).excluded_sources) == of_node
+        addresses = (
+            NetworkAddress(network_id="lan", address="10.9.0.1"),
+            NetworkAddress(network_id="overlay", address="10.9.0.9"),
+        )
+        await put(leader.store, ATTACHMENTS, ContainerAttachment(id="printer", addresses=addresses))
+        assert list((await worker.next("edge")).excluded_sources) == ["10.9.0.1/32", *of_node]
 
 
 async def test_a_session_that_is_behind_too_many_removals_starts_over():

@@ -15,8 +15,9 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate, HostPort, NodeAddress, ServiceEndpoint, ServicePort, TaskHostPorts
-from swarmpy.model.firewall import FirewallSettings, PortRule
+from swarmpy.model.firewall import FirewallSettings, PortRule, route_rules
 from swarmpy.model.mesh import MeshConfig, MeshPeer
+from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.worker.firewall import host as host_module
 from swarmpy.worker.firewall import kept, plan
 from swarmpy.worker.firewall.controller import CHECK_INTERVAL_S, FirewallController
@@ -89,7 +90,11 @@ class Host(FirewallHost):
         self.scans = 0
         self.marker = directory / "marker"
         self.rules = NodeUfwRules(self.ufw, self, self.marker)
-        self.controller = FirewallController("me", self.rules, "", lambda: 2377, lambda: self.route_ports, self.clock)
+        self.controller = FirewallController("me", self.rules, "", lambda: 2377, self.route_rules, self.clock)
+        self.edge: EdgeSpec | None = None
+
+    def route_rules(self) -> list[PortRule]:
+        return route_rules(self.edge) if self.edge else [PortRule.for_port("tcp", port) for port in self.route_ports]
 
     def listeners(self) -> set[HostListener]:
         self.scans += 1
@@ -175,6 +180,20 @@ async def test_rules_follow_the_role_the_routes_and_the_published_ports(tmp_path
         host.route_ports = ()
         assert await host.sync(FirewallSettings(is_managed=True, user_port=2376)) == {SSH, "4788/udp"}
         assert (await host.leave(), host.ufw.is_active()) == ({SSH}, True)
+
+
+async def test_the_ports_for_the_proxy_protocol_are_open_only_to_load_balancers(tmp_path: Path) -> None:
+    async with running(tmp_path) as host:
+        host.edge = EdgeSpec(proxy_protocol=ProxyProtocolSpec(("10.0.0.2/32", "2001:db8::/32")))
+        others = {SSH, "4788/udp", "80/tcp", "443/tcp", "10081/tcp"}
+        settings, adjacent = FirewallSettings(is_managed=True), service(ServicePort(1, 10081))
+        assert await host.sync(settings, services=adjacent) == others | {
+            f"proto tcp from {source} to any port {port}"
+            for source in ("10.0.0.2", "2001:db8::/32")
+            for port in (10080, 10443)
+        }
+        host.edge = EdgeSpec()
+        assert await host.sync(settings, services=adjacent) == others
 
 
 async def test_peers_have_rules_until_the_conversion_to_the_mesh_has_ended(tmp_path: Path) -> None:

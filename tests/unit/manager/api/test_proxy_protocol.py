@@ -1,0 +1,82 @@
+"""The settings for the PROXY protocol: what the API refuses, and that an older client keeps them."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import control_pb2 as pb
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import get_cluster
+from swarmpy.model import features
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.node import Node, NodeDescription
+from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
+from swarmpy.model.spec import EndpointSpec, PortSpec
+from swarmpy.rpc.convert import to_proto
+from tests.support.api import api, control_servicer, expect_error, set_feature_level
+from tests.support.clock import FakeClock
+from tests.support.cluster import random_source
+from tests.support.store import put
+from tests.unit.manager.api.test_defaults import WEB
+
+ON = ProxyProtocolSpec(("10.0.0.2/32",))
+
+
+@pytest.fixture
+async def harness():
+    async with api() as harness:
+        await set_feature_level(harness, features.LEVEL)
+        yield harness
+
+
+async def update(harness, setting):
+    servicer = control_servicer(harness.store, FakeClock(), random_source(), harness.store)
+    version, spec = get_cluster(harness.store.view()).version, ClusterSpec(edge=EdgeSpec(proxy_protocol=setting))
+    await servicer.UpdateCluster(
+        pb.UpdateClusterRequest(request_id=f"r{version}", version=version, spec=to_proto(spec)), None
+    )
+    return get_cluster(harness.store.view()).spec.edge.proxy_protocol
+
+
+def publishing(name, port):
+    return replace(WEB, name=name, endpoint=EndpointSpec(ports=(PortSpec(target=80, published=port),)))
+
+
+async def test_it_needs_upgraded_managers_and_an_older_client_keeps_it(harness):
+    await set_feature_level(harness, features.PROXY_PROTOCOL - 1)
+    assert "the PROXY protocol" in (await expect_error(update(harness, ON))).message
+    await set_feature_level(harness, features.LEVEL)
+    assert await update(harness, ON) == ON
+    assert await update(harness, DEFAULT_EDGE.proxy_protocol) == ON  # the request then lacks the field
+    assert await update(harness, replace(ON, sources=())) == ProxyProtocolSpec()
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        (ProxyProtocolSpec(("0.0.0.0/0",)), "would let other hosts forge"),
+        (ProxyProtocolSpec(("::/1",)), "would let other hosts forge"),
+        (ProxyProtocolSpec(("10.0.0.2 x",)), "is not a network"),
+        (replace(ON, http_port=80), "use four different ports"),
+        (replace(ON, http_port=10443), "use four different ports"),
+        (replace(ON, https_port=0), "is not a port"),
+        (ProxyProtocolSpec(("10.0.0.3/32",)), "is an address of node old"),
+        (ProxyProtocolSpec(("10.0.0.0/24",)), "node old runs a release that does not report its addresses"),
+    ],
+)
+async def test_an_unsafe_or_invalid_setting_is_refused(harness, setting, message):
+    await put(
+        harness.store, NODES, Node(id="n", addr="10.0.0.3", boot_id="b", description=NodeDescription(hostname="old"))
+    )
+    assert message in (await expect_error(update(harness, setting))).message
+    assert await update(harness, ON) == ON
+
+
+async def test_its_ports_and_published_ports_exclude_each_other_only_while_it_is_on(harness):
+    await harness.create(replace(WEB, routes=(RouteSpec(host="a.test", port=80, tls=TlsMode.OFF),)))
+    await harness.create(publishing("first", 10080))
+    assert "10080/tcp is published by service first" in (await expect_error(update(harness, ON))).message
+    await update(harness, replace(ON, http_port=10081))
+    error = await expect_error(harness.create(publishing("second", 10443)))
+    assert "--route-proxy-protocol-https-port" in error.message

@@ -1,0 +1,38 @@
+"""The source addresses that connections from this machine and its containers can have."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import socket
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from pathlib import Path
+from typing import Final
+
+from swarmpy.linux.interface_addresses import all_addresses
+
+_CONTAINER_DEVICE: Final = re.compile(r"sp.+|docker.+|br-[0-9a-f]{12}|podman\d+|cni.+")
+"""The interfaces of swarmpy's tasks and mesh, and the bridges of other engines."""
+
+
+def host_addresses() -> tuple[str, ...]:
+    """Return the addresses that other hosts can see as the source. Starting a container does not change them."""
+    return tuple(sorted(text for text, device in all_addresses().items() if not _CONTAINER_DEVICE.fullmatch(device)))
+
+
+def local_sources(node_address: str, tables: Path = Path("/proc/net")) -> set[IPv4Network | IPv6Network]:
+    """Return the machine's own addresses, and the networks that it routes to containers or into the mesh.
+
+    A container can connect to its host only from an address for which the responses are routed back to it.
+    """
+    found = set(map(ip_network, all_addresses()))
+    if not ip_address(node_address).is_loopback:  # otherwise, the other loopback addresses stand for other machines
+        found.add(IPv4Network("127.0.0.0/8"))
+    for row in map(str.split, (tables / "route").read_text(errors="replace").splitlines()):
+        if _CONTAINER_DEVICE.fullmatch(row[0]):
+            found.add(IPv4Network((socket.ntohl(int(row[1], 16)), int(row[7], 16).bit_count())))
+    with contextlib.suppress(FileNotFoundError):  # IPv6 is off
+        for row in map(str.split, (tables / "ipv6_route").read_text(errors="replace").splitlines()):
+            if _CONTAINER_DEVICE.fullmatch(row[-1]):
+                found.add(IPv6Network((int(row[0], 16), int(row[1], 16))))
+    return {network for network in found if network.prefixlen}
