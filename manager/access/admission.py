@@ -256,6 +256,10 @@ def _denied(caller: Principal, action: str, needs: Sequence[Need]) -> SwarmError
     return SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not {action}: {'; '.join(reasons)}")
 
 
+def may_run_on_managers(view: StoreView, caller: Principal, stack: str) -> bool:
+    return caller.is_admin or _access(view, caller, stack).exceptions.allow(ExceptionKind.MANAGERS)
+
+
 def _access(view: StoreView, caller: Principal, stack: str) -> StackAccess:
     grants = (grant for grant in caller.grants if grant.role is Role.DEPLOYER and grant.covers(stack))
     exceptions = Exceptions(text for grant in grants for text in grant.allow)

@@ -13,12 +13,13 @@ from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.api.v1 import swarm_images_pb2_grpc
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.manager.access.admission import may_run_on_managers
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import require_role, unfiltered, visible
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.images import plan
-from swarmpy.manager.images.documents import parse_image
-from swarmpy.manager.images.limits import check_platforms, check_stack_limits
+from swarmpy.manager.images.documents import parse_image, parse_part
+from swarmpy.manager.images.limits import check_compression, check_platforms, check_stack_limits
 from swarmpy.manager.policy.swarm_images import ImageUse, holders, image_uses, ready_holders
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
@@ -28,8 +29,9 @@ from swarmpy.manager.store.watch import CompactedError
 from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.quota import quota_on
-from swarmpy.model.swarm_image import DEFAULT_QUOTA_BYTES, DOMAIN, SwarmImage, SwarmImageStatus
-from swarmpy.rpc.convert import fill
+from swarmpy.model.states import Availability, NodeRole
+from swarmpy.model.swarm_image import DEFAULT_QUOTA_BYTES, DOMAIN, ImageBlob, SwarmImage, SwarmImageStatus
+from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
@@ -63,9 +65,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         if not caller.may(Role.DEPLOYER, request.stack):
             raise caller.denied("upload images", Role.DEPLOYER, request.stack[:100])
         require_feature_level(get_cluster(view), "swarm images", features.SWARM_IMAGES)
-        image = parse_image(
-            request.stack, request.name, request.documents, request.fingerprint, request.content_digests
-        )
+        image = _parse_upload(view, request)
         stored = view.get(SWARM_IMAGES, image.id)
         if stored is not None and stored.stack != image.stack:
             raise SwarmError(Code.ALREADY_EXISTS, f"{image.id} belongs to another stack: choose another name")
@@ -73,6 +73,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             await self._store.update(partial(self._store_upload, image, ""))
             return pb.BeginUploadResponse(image_id=image.id)
         check_platforms(view, image)
+        check_compression(view, image)
         failures: list[SwarmError] = []
         for node in plan.rank_nodes(view, stored or image)[: plan.MAX_ATTEMPTS]:
             await self._store.update(partial(self._store_upload, image, node.id))
@@ -93,6 +94,8 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         if stored is not None:
             tx.update(SWARM_IMAGES, replace(stored, upload_node=node_id, expires_at=stored.expires_at and expires_at))
             return
+        for part in () if image.is_part else plan.abandoned_parts(tx, image):
+            tx.delete(SWARM_IMAGES, part.id)
         default_bytes = 0 if caller.is_admin else DEFAULT_QUOTA_BYTES
         check_stack_limits(tx, image, quota_on(caller.grants, image.stack).image_bytes or default_bytes)
         tx.create(SWARM_IMAGES, replace(image, created_at=now_s, upload_node=node_id, expires_at=expires_at))
@@ -102,8 +105,9 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         image = require_role(view, SWARM_IMAGES, _find_upload(view, request.image_id))
         if node_id := image.upload_node:
             known = plan.known_layers(view, image)
+            unverified = [layer for layer in image.layers if layer.digest not in known]
             async with self._connect(node_id) as calls:
-                await calls.image_copies.verify(image, [one for one in image.layers if one.digest not in known])
+                await calls.image_copies.verify(image, unverified, unpack=_may_unpack(view, image))
 
         def commit(tx: Transaction) -> None:
             stored = _find_upload(tx, image.id)
@@ -113,7 +117,11 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             tx.update(SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), upload_node="", holders=with_node))
 
         await self._store.update(commit)
+        if image.is_part:
+            return pb.CommitUploadResponse()
         await wait_with_timeout(self._clock, SECOND_COPY_TIMEOUT_S, self._wait_for_copies(image.id))
+        if plan.parts_of(view, image):  # until now, they have kept the second node from deleting its layers
+            await self._store.update(partial(_delete_parts, image))
         view = self._store.view()
         image = _find_upload(view, image.id)
         response = pb.CommitUploadResponse()
@@ -152,7 +160,29 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         return pb.RemoveSwarmImageResponse(image_id=image_id)
 
 
+def _parse_upload(view: StoreView, request: pb.BeginUploadRequest) -> SwarmImage:
+    if not request.part:
+        return parse_image(request.stack, request.name, request.documents, request.fingerprint, request.content_digests)
+    require_feature_level(get_cluster(view), "uploads in parts", features.FAST_UPLOADS)
+    return parse_part(request.stack, request.name, [from_proto(layer, ImageBlob) for layer in request.part])
+
+
+def _may_unpack(view: StoreView, image: SwarmImage) -> bool:
+    """Return whether the node that has received a part may unpack it: only if the caller could run a task there."""
+    node = view.get(NODES, image.upload_node)
+    if not image.is_part or node is None or node.spec.availability is not Availability.ACTIVE:
+        return False
+    return node.role is not NodeRole.MANAGER or may_run_on_managers(view, current_caller(), image.stack)
+
+
+def _delete_parts(image: SwarmImage, tx: Transaction) -> None:
+    for part in plan.parts_of(tx, image):
+        tx.delete(SWARM_IMAGES, part.id)
+
+
 def _status(view: StoreView, image: SwarmImage, uses: Collection[ImageUse]) -> SwarmImageStatus:
+    if image.is_part:  # users and released clients see an unfinished upload, which they can remove but not deploy
+        return SwarmImageStatus(image=replace(image, pushed_at=0.0, holders=(), new_holder=""))
     return SwarmImageStatus(
         image=image,
         holders=tuple(node.name for node in holders(view, image)),

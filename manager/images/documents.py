@@ -10,7 +10,7 @@ import msgspec
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.swarm_image import ImageBlob, SwarmImage, repository
 from swarmpy.parsing import lenient_json
-from swarmpy.registry.manifests import LAYERS, Descriptor, Index, Manifest, decode, digest_of, media_type_of
+from swarmpy.registry.manifests import LAYERS, MAX_LAYERS, Descriptor, Index, Manifest, decode, digest_of, media_type_of
 from swarmpy.registry.platforms import normalize_platform
 from swarmpy.registry.reference import is_digest
 
@@ -62,6 +62,22 @@ def parse_image(
     )
 
 
+def parse_part(stack: str, name: str, layers: Sequence[ImageBlob]) -> SwarmImage:
+    """Return the row of a part of an image. Unlike an image's row, it repeats a layer that occurs twice.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT or CORRUPT.
+    """
+    where = repository(stack, name)
+    if len(layers) > MAX_LAYERS or any(layer.media_type not in LAYERS for layer in layers):
+        raise invalid(f"a part of {where} may have up to {MAX_LAYERS} layers, each with the media type of a layer")
+    reader = _ImageReader(where, {}, {})
+    for layer in layers:
+        reader.add_layer(Descriptor(layer.media_type, layer.digest, layer.size_bytes), layer.diff_id)
+    blobs = tuple(reader.blobs[layer.digest] for layer in layers)
+    return SwarmImage(id=f"{where}@{digest_of(msgspec.json.encode(blobs))}", stack=stack, name=name, blobs=blobs)
+
+
 class _ImageReader:
     """Collects the blobs and platforms of an image. `documents` has the uploaded ones, by digest."""
 
@@ -95,12 +111,13 @@ class _ImageReader:
         if len(diff_ids) != len(manifest.layers):
             raise self._corrupt(f"its configuration has {len(diff_ids)} layers, its manifest {len(manifest.layers)}")
         for layer, diff_id in zip(manifest.layers, diff_ids, strict=True):
-            if LAYERS[layer.media_type] == "zstd":
-                raise SwarmError(Code.NOT_SUPPORTED, f"{self._where} has a layer compressed with zstd: use gzip")
-            if not all(is_digest(one) and one.startswith("sha256:") for one in (layer.digest, diff_id)):
-                raise self._corrupt(f"layer {layer.digest} has a digest other than SHA-256")
-            self._add(layer, diff_id)
+            self.add_layer(layer, diff_id)
         self.platforms.append(str(normalize_platform(config.os or "linux", config.architecture, config.variant or "")))
+
+    def add_layer(self, layer: Descriptor, diff_id: str) -> None:
+        if not all(is_digest(digest) and digest.startswith("sha256:") for digest in (layer.digest, diff_id)):
+            raise self._corrupt(f"layer {layer.digest[:MAX_TEXT_LENGTH]} has a digest other than SHA-256")
+        self._add(layer, diff_id)
 
     def _read(self, document: Descriptor) -> bytes:
         raw = self.documents.get(document.digest)

@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.manager.images.plan import known_layers
 from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.model.required_capabilities import accepts_zstd
 from swarmpy.model.swarm_image import SwarmImage, is_swarm_image, stored_bytes
+from swarmpy.registry.manifests import LAYERS
 from swarmpy.registry.platforms import Platform, normalize_platform, rank_platform
 from swarmpy.units import human_bytes
 
@@ -19,7 +22,7 @@ def check_stack_limits(view: StoreView, image: SwarmImage, quota_bytes: int) -> 
     """Raise unless a stack has capacity for one more image. Unfinished uploads count; a quota of 0 is unlimited."""
     images = view.find(SWARM_IMAGES, "stack", image.stack)
     owner = f"stack {image.stack}" if image.stack else "the services outside stacks"
-    if len(images) >= MAX_IMAGES_PER_STACK:
+    if sum(other.is_part == image.is_part for other in images) >= MAX_IMAGES_PER_STACK:
         raise SwarmError(
             Code.RESOURCE_EXHAUSTED, f"the swarm already has {len(images)} images of {owner}: {_HOW_TO_FREE}"
         )
@@ -28,6 +31,18 @@ def check_stack_limits(view: StoreView, image: SwarmImage, quota_bytes: int) -> 
             Code.PERMISSION_DENIED,
             f"the images of {owner} would take {human_bytes(total_bytes)}, which exceeds the quota "
             f"images={human_bytes(quota_bytes)}: {_HOW_TO_FREE}, or ask an admin for a higher `--quota`",
+        )
+
+
+def check_compression(view: StoreView, image: SwarmImage) -> None:
+    """Raise NOT_SUPPORTED if an image has a new layer in zstd, and some node could not check it."""
+    known = known_layers(view, image)
+    has_zstd = any(LAYERS[layer.media_type] == "zstd" for layer in image.layers if layer.digest not in known)
+    if has_zstd and not accepts_zstd(get_cluster(view).feature_level, view.all(NODES)):
+        raise SwarmError(
+            Code.NOT_SUPPORTED,
+            f"image {image.name} has a layer compressed with zstd, and not all nodes support that: upload it again "
+            "with gzip, or finish `swarmpy swarm upgrade`",
         )
 
 
@@ -53,7 +68,7 @@ def check_image_exists(view: StoreView, reference: str) -> None:
             f"{reference} is a swarm image, which is named by its digest: see `swarmpy image ls --swarm --no-trunc`"
         )
     image = view.get(SWARM_IMAGES, reference)
-    if image is None or not image.is_complete:
+    if image is None or not image.is_complete or image.is_part:
         raise not_found(
             f"the swarm has no image {reference}: upload it with `swarmpy stack deploy --build` or `swarmpy image push "
             "--swarm`"

@@ -88,6 +88,20 @@ def known_layers(view: StoreView, image: SwarmImage) -> set[str]:
     return {layer.digest for layer in image.layers if (layer.digest, layer.size_bytes, layer.diff_id) in proven}
 
 
+def parts_of(view: StoreView, image: SwarmImage) -> list[SwarmImage]:
+    """Return the stored parts whose layers all belong to an image."""
+    digests = {layer.digest for layer in image.layers}
+    parts = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_part)
+    return [part for part in parts if digests.issuperset(layer.digest for layer in part.layers)]
+
+
+def abandoned_parts(view: StoreView, image: SwarmImage) -> list[SwarmImage]:
+    """Return the parts that the upload of another version of an image has left. They count against the quota."""
+    own = parts_of(view, image)
+    parts = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_part)
+    return [part for part in parts if part.name == image.name and part not in own]
+
+
 def readable_digests(view: StoreView, image: SwarmImage, node_id: str) -> set[str] | None:
     """Return the blobs of an image that a node may fetch, or None if it has no business with the image."""
     if not image.is_complete:

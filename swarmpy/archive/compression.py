@@ -1,4 +1,4 @@
-"""Streaming decompression of gzip, bzip2 and xz archives. The format is detected from the magic bytes."""
+"""Streaming decompression of gzip, zstd, bzip2 and xz archives. The format is detected from the magic bytes."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Final, Protocol
 from swarmpy.errors import invalid
 
 CHUNK_BYTES: Final = 1 << 20
+"""Maximum output per decompression call, so that highly compressed input cannot exhaust memory."""
 GZIP_MAGIC: Final = b"\x1f\x8b"
 ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
-"""Maximum output per decompression call, so that highly compressed input cannot exhaust memory."""
 _GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 _MAX_MAGIC_BYTES: Final = 6
 
@@ -48,8 +48,32 @@ class _GzipDecompressor:
         return self._inner.decompress(self._inner.unconsumed_tail + data, max_length)
 
 
+class _ZstdDecompressor:
+    """Loads zstd only when it is needed, and raises OSError for corrupt data, as the bz2 decompressor does."""
+
+    def __init__(self) -> None:
+        from swarmpy.archive.zstandard import zstd
+
+        self._inner, self._error_type = zstd.ZstdDecompressor(), zstd.ZstdError
+
+    @property
+    def eof(self) -> bool:
+        return self._inner.eof
+
+    @property
+    def unused_data(self) -> bytes:
+        return self._inner.unused_data
+
+    def decompress(self, data: bytes, max_length: int, /) -> bytes:
+        try:
+            return self._inner.decompress(data, max_length)
+        except self._error_type as error:
+            raise OSError(str(error)) from error
+
+
 _FORMATS: Final[tuple[tuple[bytes, Callable[[], _Decompressor]], ...]] = (
     (GZIP_MAGIC, _GzipDecompressor),
+    (ZSTD_MAGIC, _ZstdDecompressor),
     (b"BZh", bz2.BZ2Decompressor),
     (b"\xfd7zXZ\x00", lzma.LZMADecompressor),
 )
@@ -64,15 +88,13 @@ async def decompress_stream(
         source_name: the name of the input in error messages.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the input is corrupt, truncated, or in an unsupported format.
+        SwarmError: INVALID_ARGUMENT, the input is corrupt or truncated.
     """
     head = b""
     async for chunk in chunks:
         head += chunk
         if len(head) >= _MAX_MAGIC_BYTES:
             break
-    if head.startswith(ZSTD_MAGIC):
-        raise invalid(f"{source_name} is compressed with zstd: decompress it with `zstd -d`, or use gzip, bzip2 or xz")
     detected = next(((magic, factory) for magic, factory in _FORMATS if head.startswith(magic)), None)
     if detected is None:
         if head:
@@ -114,7 +136,8 @@ class _ConcatenatedStreamDecompressor:
                 if len(data) < len(self._magic):
                     self._pending = data
                     return
-                if not data.startswith(self._magic):
+                # A zstd file has no padding, but may have frames of metadata with other magic bytes.
+                if not data.startswith(self._magic) and self._magic != ZSTD_MAGIC:
                     return  # trailing padding, which gzip ignores too
                 self._member = self._factory()
             while not self._member.eof and (part := self._member.decompress(data, CHUNK_BYTES)):

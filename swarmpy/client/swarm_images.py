@@ -82,31 +82,14 @@ class SwarmImages:
             SwarmError: NOT_FOUND if a layer is neither in the swarm nor in `files`; CORRUPT if one does not match its
                 digests; PERMISSION_DENIED above the quota; RESOURCE_EXHAUSTED if the nodes are full.
         """
-        begin = pb.BeginUploadRequest(
-            stack=stack, name=name, documents=documents, fingerprint=fingerprint, content_digests=content_digests
-        )
-        layers, attempt = _LayerReader(files, on_progress), 1
-        while True:
-            try:
-                response = await self._upload_once(begin, layers)
-            except SwarmError as error:
-                # gRPC reports a connection that breaks during a write as INTERNAL.
-                if error.code not in (Code.UNAVAILABLE, Code.INTERNAL) or attempt == _ATTEMPTS:
-                    raise
-                await self._call.clock.sleep(attempt * _RETRY_DELAY_S)
-                attempt += 1
-            else:
-                status = from_proto(response.status, SwarmImageStatus)
-                return UploadResult(status, layers.sent_bytes, len(layers.sent_digests), tuple(response.warnings))
+        upload = self.start_upload(stack, on_progress=on_progress)
+        for digest, path in files.items():
+            upload.add_file(digest, path)
+        return await upload.finish(name, documents, fingerprint=fingerprint, content_digests=content_digests)
 
-    async def _upload_once(self, begin: pb.BeginUploadRequest, layers: _LayerReader) -> pb.CommitUploadResponse:
-        upload = await self._call(self._stub.BeginUpload, begin, _COPY_TIMEOUT_S)
-        for missing in upload.missing:
-            blob = from_proto(missing.blob, ImageBlob)
-            chunks = layers.open(blob, missing.offset)
-            await self._on_node(upload.node_id).write(upload.image_id, blob, missing.offset, chunks)
-        commit = pb.CommitUploadRequest(image_id=upload.image_id)
-        return await self._call(self._stub.CommitUpload, commit, _COPY_TIMEOUT_S)
+    def start_upload(self, stack: str, *, on_progress: Callable[[ImageBlob, int], None] | None = None) -> ImageUpload:
+        """Return an upload that can send an image's first layers while the caller still compresses the others."""
+        return ImageUpload(self._stub, self._call, self._on_node, stack, on_progress)
 
     async def remove(self, ref: str, *, force: bool = False) -> str:
         """Remove an image that no service uses, given its reference or a prefix of its digest. Return its reference.
@@ -118,21 +101,85 @@ class SwarmImages:
         return (await self._call(self._stub.RemoveSwarmImage, request)).image_id
 
 
-class _LayerReader:
-    """Reads the layers of one upload, and counts what is sent."""
+class ImageUpload:
+    """The upload of one image, from `SwarmImages.start_upload`. It may send parts of the image before `finish`.
 
-    def __init__(self, files: Mapping[str, Path], on_progress: Callable[[ImageBlob, int], None] | None) -> None:
-        self._files, self._on_progress = files, on_progress
-        self.sent_bytes = 0
-        self.sent_digests: set[str] = set()
+    A part is the layers from the image's base up to some point. Parts need feature level 11.
+    """
 
-    def open(self, blob: ImageBlob, offset: int) -> AsyncIterator[bytes]:
+    def __init__(
+        self,
+        stub: SwarmImagesAsyncStub,
+        call: Caller,
+        on_node: Callable[[str], NodeImageCopies],
+        stack: str,
+        on_progress: Callable[[ImageBlob, int], None] | None,
+    ) -> None:
+        self._stub, self._call, self._on_node = stub, call, on_node
+        self._stack, self._on_progress = stack, on_progress
+        self._files: dict[str, Path] = {}
+        self._sent_bytes = 0
+        self._sent_digests: set[str] = set()
+
+    def add_file(self, digest: str, path: Path) -> None:
+        """Supply a layer that the swarm may lack."""
+        self._files[digest] = path
+
+    async def write_part(self, name: str, layers: Sequence[ImageBlob]) -> str:
+        """Send the layers of a part that the stack lacks, and return the part's id."""
+        begin = pb.BeginUploadRequest(stack=self._stack, name=name)
+        for layer in layers:
+            fill(begin.part.add(), layer)
+        return await self._write(begin)
+
+    async def commit_part(self, part_id: str) -> None:
+        """Wait until a node has checked a part. Another node then starts to copy it."""
+        await self._commit(part_id)
+
+    async def finish(
+        self,
+        name: str,
+        documents: Sequence[bytes],
+        *,
+        fingerprint: str = "",
+        content_digests: Mapping[str, str] = MappingProxyType({}),
+    ) -> UploadResult:
+        """Upload the rest of the image. `SwarmImages.upload` describes the arguments and the errors."""
+        begin = pb.BeginUploadRequest(
+            stack=self._stack, name=name, documents=documents, fingerprint=fingerprint, content_digests=content_digests
+        )
+        attempt = 1
+        while True:
+            try:
+                response = await self._commit(await self._write(begin))
+            except SwarmError as error:
+                # gRPC reports a connection that breaks during a write as INTERNAL.
+                if error.code not in (Code.UNAVAILABLE, Code.INTERNAL) or attempt == _ATTEMPTS:
+                    raise
+                await self._call.clock.sleep(attempt * _RETRY_DELAY_S)
+                attempt += 1
+            else:
+                status = from_proto(response.status, SwarmImageStatus)
+                return UploadResult(status, self._sent_bytes, len(self._sent_digests), tuple(response.warnings))
+
+    async def _write(self, begin: pb.BeginUploadRequest) -> str:
+        upload = await self._call(self._stub.BeginUpload, begin, _COPY_TIMEOUT_S)
+        for missing in upload.missing:
+            blob = from_proto(missing.blob, ImageBlob)
+            chunks = self._open(blob, missing.offset)
+            await self._on_node(upload.node_id).write(upload.image_id, blob, missing.offset, chunks)
+        return upload.image_id
+
+    async def _commit(self, image_id: str) -> pb.CommitUploadResponse:
+        return await self._call(self._stub.CommitUpload, pb.CommitUploadRequest(image_id=image_id), _COPY_TIMEOUT_S)
+
+    def _open(self, blob: ImageBlob, offset: int) -> AsyncIterator[bytes]:
         if blob.digest not in self._files:
             raise not_found(
                 f"layer {blob.digest} is on no node that can be reached, and was not supplied: see `swarmpy image ls "
                 "--swarm`, and run the command again"
             )
-        self.sent_digests.add(blob.digest)
+        self._sent_digests.add(blob.digest)
         return self._chunks(self._files[blob.digest], blob, offset)
 
     async def _chunks(self, path: Path, blob: ImageBlob, offset: int) -> AsyncIterator[bytes]:
@@ -141,7 +188,7 @@ class _LayerReader:
                 file.seek(offset)
                 while chunk := await asyncio.to_thread(file.read, _CHUNK_BYTES):
                     yield chunk
-                    self.sent_bytes += len(chunk)
+                    self._sent_bytes += len(chunk)
                     if self._on_progress is not None:
                         self._on_progress(blob, file.tell())
         except OSError as error:
@@ -174,8 +221,8 @@ class NodeImageCopies:
     def read(self, digest: str) -> AsyncGenerator[bytes, None]:
         return self._call.stream(lambda: self._stub.ReadCopy(pb.ImageBlob(digest=digest)), lambda one: one.data)
 
-    async def verify(self, image: SwarmImage, unverified: Sequence[ImageBlob]) -> None:
-        request = pb.VerifyUploadRequest()
+    async def verify(self, image: SwarmImage, unverified: Sequence[ImageBlob], *, unpack: bool = False) -> None:
+        request = pb.VerifyUploadRequest(unpack=unpack)
         fill(request.image, image)
         for layer in unverified:
             fill(request.unverified.add(), layer)

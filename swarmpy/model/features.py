@@ -277,6 +277,9 @@ ENGINE_VOLUMES: Final = 11
 PROXY_PROTOCOL: Final = 11
 """Minimum feature level for the PROXY protocol on routes, and for recording all addresses of a node."""
 
+FAST_UPLOADS: Final = 11
+"""Minimum feature level for swarm images with zstd layers, and for uploading an image in parts."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

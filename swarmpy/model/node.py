@@ -51,6 +51,7 @@ class Capability(enum.StrEnum):
     UPGRADE: the node runs from a release archive, so managers can upgrade it. It may still decline.
     REBOOT: managers may reboot the node.
     SWARM_IMAGES: fetching images from other nodes. Earlier releases would look for a registry.
+    ZSTD_LAYERS: checking an uploaded layer that is compressed with zstd.
     PING: testing the paths to other nodes, and acknowledging their MTU tests.
     PROJECT_FILES: unpacking archives, which earlier releases would mount as they are, and looking for paths.
     SECRET_VARIABLES: secrets as environment variables, which earlier releases would mount as files.
@@ -82,6 +83,7 @@ class Capability(enum.StrEnum):
     UPGRADE = "upgrade"
     REBOOT = "reboot"
     SWARM_IMAGES = "swarm-images"
+    ZSTD_LAYERS = "zstd-layers"
     MESH = "mesh"
     KEPT_HOSTNAMES = "kept-hostnames"
     IMAGE_VOLUMES = "image-volumes"

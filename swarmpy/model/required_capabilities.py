@@ -6,10 +6,11 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from swarmpy.model import features
 from swarmpy.model.host_programs import ProgramFault, ProgramUse, faults_for
 from swarmpy.model.logs.log_options import needs_newer_release
 from swarmpy.model.network import HOST, PREDEFINED, NetworkSpec
-from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability
+from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability, Node
 from swarmpy.model.secret_variables import secret_variables
 from swarmpy.model.spec import DEFAULT_ISOLATION, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode, Runtime
@@ -68,6 +69,16 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
         needed.append(f"{RUNTIME_PREFIX}{task.container.isolation.runtime}")
     needed += sorted({f"{VOLUME_DRIVER_PREFIX}{mount.driver}" for mount in task.container.mounts if mount.driver})
     return tuple(needed)
+
+
+def accepts_zstd(feature_level: int, nodes: Iterable[Node]) -> bool:
+    """Return whether a swarm takes new layers that are compressed with zstd.
+
+    Any node may have to check a layer, including one that is down now. A node that has never connected has reported
+    no capabilities, and does not count.
+    """
+    reported = filter(None, (node.description.capabilities for node in nodes))
+    return feature_level >= features.FAST_UPLOADS and all(Capability.ZSTD_LAYERS in own for own in reported)
 
 
 def program_uses(task: TaskSpec) -> tuple[str, ...]:

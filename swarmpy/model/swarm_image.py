@@ -69,8 +69,16 @@ class SwarmImage(Model, frozen=True):
 
     @property
     def is_complete(self) -> bool:
-        """Whether it has been uploaded and verified, so that specs may name it."""
+        """Whether it has been uploaded and verified."""
         return bool(self.pushed_at)
+
+    @property
+    def is_part(self) -> bool:
+        """Whether this is only the first layers of an image that is being uploaded, without a manifest.
+
+        Nodes check and copy a part like an image, but no spec may name it.
+        """
+        return bool(self.blobs and self.blobs[0].diff_id)
 
     @property
     def layers(self) -> tuple[ImageBlob, ...]:

@@ -20,6 +20,7 @@ OCI_INDEX: Final = "application/vnd.oci.image.index.v1+json"
 OCI_CONFIG: Final = "application/vnd.oci.image.config.v1+json"
 OCI_LAYER: Final = "application/vnd.oci.image.layer.v1.tar"
 OCI_LAYER_GZIP: Final = f"{OCI_LAYER}+gzip"
+OCI_LAYER_ZSTD: Final = f"{OCI_LAYER}+zstd"
 DOCKER_LAYER_GZIP: Final = "application/vnd.docker.image.rootfs.diff.tar.gzip"
 DOCKER_MANIFEST: Final = "application/vnd.docker.distribution.manifest.v2+json"
 DOCKER_INDEX: Final = "application/vnd.docker.distribution.manifest.list.v2+json"
@@ -31,7 +32,7 @@ ACCEPT: Final = ", ".join([OCI_INDEX, DOCKER_INDEX, OCI_MANIFEST, DOCKER_MANIFES
 LAYERS: Final = {
     OCI_LAYER: "",
     OCI_LAYER_GZIP: "gzip",
-    f"{OCI_LAYER}+zstd": "zstd",
+    OCI_LAYER_ZSTD: "zstd",
     "application/vnd.oci.image.layer.nondistributable.v1.tar": "",
     "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip": "gzip",
     "application/vnd.oci.image.layer.nondistributable.v1.tar+zstd": "zstd",

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
+import io
 import lzma
 import posixpath
 import tarfile
 import zlib
-from collections.abc import Collection, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator
 from pathlib import Path
 from typing import IO, Final
 
@@ -22,7 +24,7 @@ from swarmpy.registry.manifests import (
     decode,
 )
 from swarmpy.shipping.images import ImageConfig, PackedImage, parse_config
-from swarmpy.shipping.layers import PackedLayer, pack_layer
+from swarmpy.shipping.layers import GZIP, PackedLayer, Packing, pack_layer
 
 _OCI_INDEX: Final = "index.json"
 _DOCKER_INDEX: Final = "manifest.json"
@@ -39,12 +41,16 @@ class _DockerEntry(msgspec.Struct, rename="pascal"):
     repo_tags: list[str] | None = None
 
 
-def read_archive(path: Path, directory: Path, skip: Collection[str]) -> tuple[PackedImage, str]:
+def read_archive(
+    path: Path, directory: Path, skip: Collection[str], packing: Packing = GZIP, *, is_fresh: bool = False
+) -> tuple[PackedImage, str]:
     """Return the image in an archive, and its name if it has one.
 
     Args:
         directory: receives the packed layers.
         skip: the diff IDs of layers to leave out.
+        is_fresh: a builder has just written the archive, and has checked the diff IDs while doing so. They are not
+            computed again here; the node that receives the layers checks them anyway.
 
     Raises:
         SwarmError: INVALID_ARGUMENT unless it has exactly one image; CORRUPT.
@@ -53,13 +59,24 @@ def read_archive(path: Path, directory: Path, skip: Collection[str]) -> tuple[Pa
         with tarfile.open(path) as archive:
             reader = _ArchiveReader(archive, path.name)
             entries, name = reader.entries()
-            layers = reader.pack(entries, directory, skip)
+            layers = reader.pack(entries, directory, skip, packing, is_fresh=is_fresh)
     except (tarfile.TarError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError, msgspec.MsgspecError) as error:
         reason = str(error).partition("\n")[0].removesuffix(":")
         raise invalid(
             f"{path.name} is not a complete image archive ({reason}): create it with `docker save`"
         ) from error
     return PackedImage(tuple(config for config, _ in entries), layers), name
+
+
+async def pack_archive_stream(
+    chunks: AsyncIterator[bytes], skip: Collection[str], directory: Path, packing: Packing
+) -> PackedImage:
+    """Like `read_archive`, for the archive that a node sends."""
+    archive = directory / "image.tar"
+    with await asyncio.to_thread(archive.open, "wb") as file:
+        async for chunk in chunks:
+            await asyncio.to_thread(file.write, chunk)
+    return (await asyncio.to_thread(read_archive, archive, directory, skip, packing))[0]
 
 
 class _ArchiveReader:
@@ -86,19 +103,28 @@ class _ArchiveReader:
             raise invalid(f"{self._where} has {len(entries)} images: save each to an archive of its own")
         return entries, names[0] if names else ""
 
-    def pack(self, entries: list[_Entry], directory: Path, skip: Collection[str]) -> dict[str, PackedLayer]:
+    def pack(
+        self, entries: list[_Entry], directory: Path, skip: Collection[str], packing: Packing, *, is_fresh: bool
+    ) -> dict[str, PackedLayer]:
         paths: dict[str, str] = {}
         for config, files in entries:
             if len(files) != len(config.diff_ids):
                 raise self._corrupt(f"it lists {len(files)} layers, and its configuration {len(config.diff_ids)}")
             paths.update(zip(config.diff_ids, files, strict=True))
-        # In the archive's order, because a compressed one is read from its start for each step back.
-        positions = {name: member.offset for name, member in self._members.items()}
-        missing = sorted(paths.keys() - set(skip), key=lambda one: positions.get(paths[one], 0))
-        layers = {one: pack_layer(self._open(paths[one]), directory) for one in missing}
-        for diff_id, layer in layers.items():
+        missing = [diff_id for diff_id in paths if diff_id not in skip]
+        if not isinstance(self._archive.fileobj, io.BufferedReader):
+            # A compressed archive is read from its start for each step back, so its own order is the fastest.
+            positions = {name: member.offset for name, member in self._members.items()}
+            missing.sort(key=lambda diff_id: positions.get(paths[diff_id], 0))
+        layers = {}
+        for diff_id in missing:
+            layer = layers[diff_id] = pack_layer(
+                self._open(paths[diff_id]), directory, packing, diff_id if is_fresh else ""
+            )
             if layer.blob.diff_id != diff_id:
                 raise self._corrupt(f"layer {paths[diff_id]} does not match its digest")
+            if packing.on_packed is not None and len(entries) == 1:
+                packing.on_packed(layer, entries[0][0].diff_ids)
         return layers
 
     def _walk(self, row: Descriptor, depth: int = 0) -> Iterator[_Entry]:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import shutil
+import tempfile
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
+from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.platforms import Platform
-from swarmpy.shipping.images import ImageConfig
-from swarmpy.shipping.layers import PackedLayer
+from swarmpy.shipping.images import ImageConfig, PackedImage
+from swarmpy.shipping.layers import GZIP, PackedLayer, Packing
 from swarmpy.stack.builds import ComposeBuild
 from swarmpy.stack.files.paths import is_remote_context
 
@@ -64,8 +66,29 @@ class Builder(Protocol):
     async def find(self, name: str, platforms: Sequence[Platform]) -> Sequence[StoredImage]:
         """Return the stored image of a name: its variants for `platforms` if it has several. Empty if there is none."""
 
-    async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
+    async def export(
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
+    ) -> Mapping[str, PackedLayer]:
         """Pack at least the layers with the given diff IDs into the empty `directory`, and return them by diff ID."""
+
+
+async def pack_images(
+    builder: Builder, images: Sequence[StoredImage], skip: Collection[str], directory: Path, packing: Packing
+) -> PackedImage:
+    """Export the layers of an image's platforms from its builder, except those whose diff IDs are in `skip`."""
+    if len(images) > 1:  # a node could unpack the parts of only one platform
+        packing = replace(packing, on_packed=None)
+    layers: dict[str, PackedLayer] = {}
+    for image in images:
+        if missing := set(image.config.diff_ids).difference(skip, layers):
+            exported = await builder.export(image, missing, Path(tempfile.mkdtemp(dir=directory)), packing)
+            if absent := missing - exported.keys():
+                raise SwarmError(Code.CORRUPT, f"{builder.name} did not export layer {min(absent)}: build it again")
+            for diff_id in missing:
+                layers[diff_id] = exported[diff_id]
+                if packing.on_packed is not None:
+                    packing.on_packed(exported[diff_id], image.config.diff_ids)
+    return PackedImage(tuple(image.config for image in images), layers)
 
 
 def write_dockerfile(request: BuildRequest) -> str:

@@ -19,7 +19,7 @@ from swarmpy.registry.reference import is_same_reference
 from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.builders import BuildRequest, StoredImage, common_options, write_dockerfile, write_secrets
 from swarmpy.shipping.images import parse_config
-from swarmpy.shipping.layers import PackedLayer
+from swarmpy.shipping.layers import GZIP, PackedLayer, Packing
 from swarmpy.shipping.push_receiver import receive_pushes
 from swarmpy.stack.builds import ComposeBuild
 
@@ -80,25 +80,27 @@ class DockerBuilder:
                         found[image.config.platform] = replace(image, id=tagged)
         return list(found.values())
 
-    async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
+    async def export(
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
+    ) -> Mapping[str, PackedLayer]:
         # A push needs a temporary tag, and Docker deletes an image along with its last tag.
         if image.has_tag and await self._is_local():
             if _is_saving_faster(image, diff_ids, directory):
                 # The push remains if the daemon lacks space for its own copy, or if a snap cannot write the file.
                 with contextlib.suppress(SwarmError):
-                    return await self._export_by_save(image, diff_ids, directory)
-            layers = await self._export_by_push(image, diff_ids, directory)
+                    return await self._export_by_save(image, diff_ids, directory, packing)
+            layers = await self._export_by_push(image, diff_ids, directory, packing)
             if layers.keys() >= set(diff_ids):
                 return layers
-        return await self._export_by_save(image, diff_ids, directory)
+        return await self._export_by_save(image, diff_ids, directory, packing)
 
     async def _export_by_save(
-        self, image: StoredImage, diff_ids: Collection[str], directory: Path
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing
     ) -> Mapping[str, PackedLayer]:
         archive, skip = directory / "image.tar", set(image.config.diff_ids) - set(diff_ids)
         try:
             await self._docker.capture("save", f"--output={archive}", "--", image.id)
-            packed, _ = await asyncio.to_thread(read_archive, archive, directory, skip)
+            packed, _ = await asyncio.to_thread(read_archive, archive, directory, skip, packing, is_fresh=True)
         finally:
             await asyncio.to_thread(archive.unlink, missing_ok=True)
         return packed.layers
@@ -111,14 +113,14 @@ class DockerBuilder:
         return host.startswith("unix://")
 
     async def _export_by_push(
-        self, image: StoredImage, diff_ids: Collection[str], directory: Path
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing
     ) -> dict[str, PackedLayer]:
         """Get single layers from the daemon, which only a push can do. Return none if that does not work.
 
         The first push reveals the layers' digests, and delivers those that the daemon has never compressed. If some
         are still missing, a second push delivers them.
         """
-        async with receive_pushes(directory) as receiver, self._tagged(image, receiver.reference):
+        async with receive_pushes(directory, packing) as receiver, self._tagged(image, receiver.reference):
             for _ in range(2):
                 try:
                     await self._docker.capture("push", "--quiet", receiver.reference)

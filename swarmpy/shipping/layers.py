@@ -9,115 +9,166 @@ from __future__ import annotations
 import contextlib
 import gzip
 import hashlib
+import os
 import shutil
 import sys
 import tarfile
 import tempfile
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Final, cast
+from typing import IO, Any, Final, cast
 
 from isal import igzip_threaded
 
 from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
+from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob
-from swarmpy.registry.manifests import OCI_LAYER_GZIP
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from swarmpy.registry.manifests import OCI_LAYER_GZIP, OCI_LAYER_ZSTD
 
 _CHUNK_BYTES: Final = 1 << 20
 _TIME_HEADERS: Final = ("mtime", "atime", "ctime", "LIBARCHIVE.creationtime")
+_MAX_ZSTD_THREADS: Final = 4
+"""Each takes about 20 MB. More would only wait for the thread that reads and hashes the layer."""
 
 
 @dataclass(frozen=True)
 class PackedLayer:
-    """A gzipped layer in a temporary file."""
+    """A compressed layer in a temporary file."""
 
     blob: ImageBlob
     path: Path
 
 
-def pack_layer(source: IO[bytes], directory: Path) -> PackedLayer:
-    """Store a layer in `directory`, gzipped. The same input gives the same file, so that an upload can resume.
+@dataclass(frozen=True)
+class Packing:
+    """How an image's layers are packed.
+
+    Attributes:
+        on_packed: called from any thread with a layer that is ready, and the diff IDs of all the image's layers. It
+            may be called twice for a layer.
+    """
+
+    uses_zstd: bool = False
+    on_packed: Callable[[PackedLayer, Sequence[str]], None] | None = None
+
+
+GZIP: Final = Packing()
+
+
+def pack_layer(source: IO[bytes], directory: Path, packing: Packing = GZIP, diff_id: str = "") -> PackedLayer:
+    """Store a compressed layer in `directory`. The same input gives the same file, so that an upload can resume.
 
     Args:
         source: seekable; a tar archive that is plain, or compressed with gzip or zstd.
+        diff_id: the layer's diff ID, if a program on this machine has just computed it.
 
     Raises:
         SwarmError: CORRUPT.
     """
-    head = source.read(len(ZSTD_MAGIC))
-    source.seek(0)
-    if head == ZSTD_MAGIC:  # the swarm stores only gzip; the diff ID stays the same
-        try:
-            with zstd.ZstdFile(source) as unpacked:
-                return pack_layer(cast(IO[bytes], unpacked), directory)
-        except (zstd.ZstdError, EOFError) as error:
-            raise _corrupt(error) from error
-    with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file:
-        if head.startswith(GZIP_MAGIC):
+    if _magic(source).startswith(GZIP_MAGIC) and not packing.uses_zstd:
+        with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file:
             shutil.copyfileobj(source, file, _CHUNK_BYTES)
-            file.flush()
-            return describe_layer(Path(file.name))
-        with igzip_threaded.open(file, "wb") as compressor:  # type: ignore[no-untyped-call]  # it has no annotations
-            digests = _archive_digests(source, compressor.write)
-    return _packed(Path(file.name), *digests)
+        return describe_layer(Path(file.name))
+    with decompressed(source) as archive:
+        return _compress(archive, directory, packing, diff_id)
 
 
-def describe_layer(path: Path) -> PackedLayer:
-    """Compute the digests of a gzipped layer, or gzip it first if it is not. Raises as `pack_layer` does."""
+def describe_layer(path: Path, packing: Packing = GZIP) -> PackedLayer:
+    """Like `pack_layer`, but use the file itself if it is gzipped and may stay so."""
     with path.open("rb") as file:
-        if file.read(len(GZIP_MAGIC)) != GZIP_MAGIC:
-            file.seek(0)
-            return pack_layer(file, path.parent)
-    with gzip.open(path) as unpacked:
-        return _packed(path, *_archive_digests(cast(IO[bytes], unpacked)))
+        if packing.uses_zstd or not _magic(file).startswith(GZIP_MAGIC):
+            return pack_layer(file, path.parent, packing)
+        with decompressed(file) as archive:
+            return _packed(path, OCI_LAYER_GZIP, *_archive_digests(archive))
 
 
-def receive_layer(source: IO[bytes], path: Path) -> PackedLayer | None:
-    """Append a stream to a file, and compute its digests while it arrives.
+def receive_layer(source: IO[bytes], path: Path, packing: Packing = GZIP) -> PackedLayer | None:
+    """Append a stream to a file, and pack it while it arrives.
 
     Return None unless the file then holds just that stream, and it is a whole gzipped layer.
     """
+    packed, digests = None, None
     with path.open("ab") as file:
-        is_first, stream, digests = file.tell() == 0, _TeeReader(source, (file.write,)), None
-        # It may be a config or a part of a layer. `describe_layer` reports a layer that is really corrupt.
-        with contextlib.suppress(SwarmError), gzip.GzipFile(fileobj=cast(IO[bytes], stream), mode="rb") as unpacked:
-            digests = _archive_digests(cast(IO[bytes], unpacked)) if is_first else None
+        if file.tell() == 0:
+            stream = cast(IO[bytes], _TeeReader(source, (file.write,)))
+            # It may be a config or a part of a layer. `describe_layer` reports a layer that is really corrupt.
+            with contextlib.suppress(SwarmError), gzip.GzipFile(fileobj=stream, mode="rb") as archive:
+                if packing.uses_zstd:
+                    packed = _compress(cast(IO[bytes], archive), path.parent, packing)
+                else:
+                    digests = _archive_digests(cast(IO[bytes], archive))
         shutil.copyfileobj(source, file, _CHUNK_BYTES)
-    return digests and _packed(path, *digests)
+    return _packed(path, OCI_LAYER_GZIP, *digests) if digests else packed
 
 
-def _packed(path: Path, diff_id: str, content_digest: str) -> PackedLayer:
+def decompressed(source: IO[bytes]) -> contextlib.AbstractContextManager[IO[bytes]]:
+    """Open the tar archive in a seekable file, which is plain, or compressed with gzip or zstd."""
+    magic = _magic(source)
+    if magic == ZSTD_MAGIC:
+        return cast(IO[bytes], zstd.ZstdFile(source))
+    if magic.startswith(GZIP_MAGIC):
+        return cast(IO[bytes], gzip.GzipFile(fileobj=source, mode="rb"))
+    return contextlib.nullcontext(source)
+
+
+def open_tar_stream(source: IO[bytes]) -> tarfile.TarFile:
+    """Open a plain archive for one pass. Since Python 3.13, that needs no memory for each of its members."""
+    options: dict[str, Any] = {"stream": True} if sys.version_info >= (3, 13) else {}
+    return tarfile.open(fileobj=source, mode="r|", bufsize=64 * 1024, **options)
+
+
+def _magic(source: IO[bytes]) -> bytes:
+    magic = source.read(len(ZSTD_MAGIC))
+    source.seek(0)
+    return magic
+
+
+def _compress(archive: IO[bytes], directory: Path, packing: Packing, diff_id: str = "") -> PackedLayer:
+    with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file, _compressor(file, packing) as write:
+        digests = _archive_digests(archive, write, diff_id=diff_id)
+    return _packed(Path(file.name), OCI_LAYER_ZSTD if packing.uses_zstd else OCI_LAYER_GZIP, *digests)
+
+
+@contextlib.contextmanager
+def _compressor(file: IO[bytes], packing: Packing) -> Iterator[Callable[[bytes], object]]:
+    """Yield a function that compresses bytes into a file. Other threads do that, while the caller hashes the next."""
+    if not packing.uses_zstd:
+        with igzip_threaded.open(file, "wb") as gzip_file:  # type: ignore[no-untyped-call]  # it has no annotations
+            yield gzip_file.write
+        return
+    parameter = zstd.CompressionParameter.nb_workers  # the output is the same for any number above 0
+    threads = min(os.cpu_count() or 1, _MAX_ZSTD_THREADS, parameter.bounds()[1])
+    with zstd.ZstdFile(file, "wb", options={parameter: threads}) as zstd_file:
+        yield zstd_file.write
+
+
+def _packed(path: Path, media_type: str, diff_id: str, content_digest: str) -> PackedLayer:
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     blob = ImageBlob(
         digest=f"sha256:{digest}",
         size_bytes=path.stat().st_size,
-        media_type=OCI_LAYER_GZIP,
+        media_type=media_type,
         diff_id=diff_id,
         content_digest=content_digest,
     )
     return PackedLayer(blob, path)
 
 
-def _archive_digests(source: IO[bytes], *copies: Callable[[bytes], None]) -> tuple[str, str]:
-    """Return the diff ID and the content digest of a plain archive. All its bytes are also passed to `copies`."""
+def _archive_digests(source: IO[bytes], *copies: Callable[[bytes], object], diff_id: str = "") -> tuple[str, str]:
+    """Return the diff ID, unless it is given, and the content digest of a plain archive. `copies` get all its bytes."""
     hasher = hashlib.sha256()
-    archive = _TeeReader(source, (hasher.update, *copies))
+    archive = _TeeReader(source, copies if diff_id else (hasher.update, *copies))
     try:
         content_digest = _content_digest(cast(IO[bytes], archive))
         while archive.read(_CHUNK_BYTES):  # the padding after the last file counts for the diff ID
             pass
-    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError) as error:
+    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, zstd.ZstdError, EOFError) as error:
         raise _corrupt(error) from error
-    return f"sha256:{hasher.hexdigest()}", content_digest
+    return diff_id or f"sha256:{hasher.hexdigest()}", content_digest
 
 
 def _corrupt(error: Exception) -> SwarmError:
@@ -126,7 +177,7 @@ def _corrupt(error: Exception) -> SwarmError:
 
 def _content_digest(stream: IO[bytes]) -> str:
     hasher = hashlib.sha256()
-    with tarfile.open(fileobj=stream, mode="r|", bufsize=64 * 1024) as archive:
+    with open_tar_stream(stream) as archive:
         for member in archive:
             headers = sorted(item for item in member.pax_headers.items() if item[0] not in _TIME_HEADERS)
             identity = (member.name, member.type, member.linkname, member.size, member.devmajor, member.devminor)

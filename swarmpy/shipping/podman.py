@@ -13,7 +13,7 @@ from swarmpy.registry.platforms import Platform, rank_platform
 from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.builders import BuildRequest, StoredImage, common_options, write_dockerfile, write_secrets
 from swarmpy.shipping.images import parse_config
-from swarmpy.shipping.layers import PackedLayer
+from swarmpy.shipping.layers import GZIP, PackedLayer, Packing
 from swarmpy.stack.builds import ComposeBuild
 
 
@@ -60,10 +60,13 @@ class PodmanBuilder:
                 raise
             return []
 
-    async def export(self, image: StoredImage, diff_ids: Collection[str], directory: Path) -> Mapping[str, PackedLayer]:
+    async def export(
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
+    ) -> Mapping[str, PackedLayer]:
         archive = directory / "image.tar"
         await self._podman.capture("save", f"--output={archive}", image.id)
-        packed, _ = await asyncio.to_thread(read_archive, archive, directory, {*image.config.diff_ids} - {*diff_ids})
+        skip = set(image.config.diff_ids) - set(diff_ids)
+        packed, _ = await asyncio.to_thread(read_archive, archive, directory, skip, packing, is_fresh=True)
         await asyncio.to_thread(archive.unlink)
         return packed.layers
 

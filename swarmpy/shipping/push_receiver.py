@@ -18,7 +18,7 @@ from typing import Any, Final
 from aiohttp import StreamReader, web
 
 from swarmpy.registry.manifests import LAYERS, MAX_MANIFEST_BYTES, digest_of
-from swarmpy.shipping.layers import PackedLayer, describe_layer, receive_layer
+from swarmpy.shipping.layers import GZIP, PackedLayer, Packing, describe_layer, receive_layer
 
 _HOST: Final = "127.0.0.1"
 _CHUNK_BYTES: Final = 1 << 20
@@ -35,13 +35,13 @@ class PushReceiver:
         manifests: the layer digests of each received image manifest.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, packing: Packing) -> None:
         self.reference = ""
         self.wanted: set[str] = set()
         self.files: dict[str, Path] = {}
         self.manifests: list[list[str]] = []
         self.repository = f"swarmpy-{secrets.token_hex(16)}"
-        self._directory = directory
+        self._directory, self._packing = directory, packing
         self._described: dict[Path, PackedLayer | None] = {}
 
     async def layer(self, digest: str) -> PackedLayer:
@@ -49,7 +49,7 @@ class PushReceiver:
         path = self.files[digest]
         if described := self._described[path]:
             return described
-        return await asyncio.to_thread(describe_layer, path)
+        return await asyncio.to_thread(describe_layer, path, self._packing)
 
     def routes(self) -> list[web.RouteDef]:
         root = f"/v2/{self.repository}"
@@ -88,7 +88,7 @@ class PushReceiver:
         path = self._directory / upload
         if request.body_exists or not path.exists():
             body = io.BufferedReader(_BlockingBody(request.content, asyncio.get_running_loop()), _CHUNK_BYTES)
-            self._described[path] = await asyncio.to_thread(receive_layer, body, path)
+            self._described[path] = await asyncio.to_thread(receive_layer, body, path, self._packing)
         last_byte = max(path.stat().st_size - 1, 0)
         headers = {"Location": request.path, "Docker-Upload-UUID": upload, "Range": f"0-{last_byte}"}
         if request.method == "PATCH":
@@ -124,9 +124,9 @@ class _BlockingBody(io.RawIOBase):
 
 
 @contextlib.asynccontextmanager
-async def receive_pushes(directory: Path) -> AsyncIterator[PushReceiver]:
+async def receive_pushes(directory: Path, packing: Packing = GZIP) -> AsyncIterator[PushReceiver]:
     """Run a receiver that stores blobs in `directory`."""
-    receiver = PushReceiver(directory)
+    receiver = PushReceiver(directory, packing)
     application = web.Application(client_max_size=MAX_MANIFEST_BYTES)
     application.add_routes(receiver.routes())
     # The daemon always tries TLS first, which aiohttp would log. A request that fails makes the push fail.

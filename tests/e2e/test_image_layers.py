@@ -25,7 +25,6 @@ from tests.support.registries import ScriptedRegistry
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
 
-@pytest.mark.needs("zstd")
 async def test_layers_of_every_compression(
     client: ContainerdConnection, registry: ScriptedRegistry, tmp_path: Path
 ) -> None:
@@ -96,7 +95,7 @@ async def test_a_hard_link_out_of_the_layer_is_refused(
     assert await client.snapshots(DRIVER).list() == ()
 
 
-@pytest.mark.parametrize("compression", ["gzip", pytest.param("zstd", marks=pytest.mark.needs("zstd"))])
+@pytest.mark.parametrize("compression", ["gzip", "zstd"])
 async def test_decompression_bomb_is_stopped(
     client: ContainerdConnection, registry: ScriptedRegistry, compression: str
 ) -> None:

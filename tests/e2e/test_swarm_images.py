@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gzip
+import json
 import os
 import re
+import tarfile
 
 import pytest
 from msgspec.structs import replace
@@ -11,7 +14,18 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec import Placement
 from swarmpy.model.states import Availability
-from tests.support.images import Entry, ImageBuilder, busybox_image, digest_of
+from swarmpy.model.swarm_image import ImageBlob
+from swarmpy.registry.manifests import OCI_LAYER, OCI_LAYER_ZSTD
+from swarmpy.shipping.parts import MIN_PART_BYTES
+from tests.support.images import (
+    Entry,
+    ImageBuilder,
+    busybox_entries,
+    busybox_image,
+    digest_of,
+    tar_bytes,
+    write_layout_tar,
+)
 from tests.support.overlay_swarm import OverlaySwarm, service
 from tests.support.swarm_images import upload
 from tests.support.users import in_stack
@@ -129,3 +143,39 @@ async def test_an_image_is_uploaded_once_and_survives_prunes_and_its_holders():
         assert blob_file(lost, first.status.image.digest).exists()
         await lost.cli("image", "prune", "--all", "--force")
         assert not blob_file(lost, first.status.image.digest).exists()
+
+
+async def check_that_a_forged_part_is_refused(client, image, tmp_path):
+    """The node has the snapshot of the image's first layer, and none of `unknown`."""
+    data = tar_bytes([Entry("forged")])
+    (path := tmp_path / "forged").write_bytes(data)
+    for diff_id in (image.diff_ids[0], digest_of(b"unknown")):
+        forged = client.swarm_images.start_upload("blog")
+        forged.add_file(digest_of(data), path)
+        part_id = await forged.write_part("web", [ImageBlob(digest_of(data), len(data), OCI_LAYER, diff_id)])
+        assert "is not the archive" in (await refusal(forged.commit_part(part_id))).message
+
+
+async def test_a_large_image_is_unpacked_while_it_arrives_and_saved_with_gzip(tmp_path):
+    builder = ImageBuilder().layer([*busybox_entries(), Entry("base", os.urandom(MIN_PART_BYTES))], "none")
+    builder.layer([Entry("large", os.urandom(MIN_PART_BYTES))]).layer([Entry("version", b"1")])
+    image = builder.build({"Env": ["PATH=/bin"]})
+    write_layout_tar(tmp_path / "web.tar", {"web:1": image})
+    async with OverlaySwarm(1, empty=True) as swarm:
+        client, node = swarm.client, swarm.manager
+        pushed = await node.cli("image", "push", "--swarm", "--stack=shop", str(tmp_path / "web.tar"))
+        assert "Uploaded web: 3 of 3 layers" in pushed.out
+        (status,) = await client.swarm_images.list()
+        assert {layer.media_type for layer in status.image.layers} == {OCI_LAYER_ZSTD}
+        snapshots = node.state_dir.glob("containerd/root/io.containerd.snapshotter.*/snapshots/*")
+        assert any((directory / "large").exists() or (directory / "fs/large").exists() for directory in snapshots)
+        await check_that_a_forged_part_is_refused(client, image, tmp_path)
+
+        await client.services.create(web(status.image.id, node))
+        (task,) = await swarm.running("shop_web", 1)
+        assert swarm.run_in(task, "cat", "/version").stdout == "1"
+        await node.cli("image", "save", "--output", str(tmp_path / "saved.tar"), status.image.id)
+    with tarfile.open(tmp_path / "saved.tar") as saved:
+        (entry,) = json.load(saved.extractfile("manifest.json"))
+        layers = [gzip.decompress(saved.extractfile(name).read()) for name in entry["Layers"]]
+    assert list(map(digest_of, layers)) == list(image.diff_ids)

@@ -14,13 +14,14 @@ import gzip
 import hashlib
 import io
 import json
-import subprocess
 import tarfile
 import urllib.request
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
+
+from swarmpy.archive.zstandard import zstd
 
 OCI_MANIFEST: Final = "application/vnd.oci.image.manifest.v1+json"
 OCI_INDEX: Final = "application/vnd.oci.image.index.v1+json"
@@ -86,9 +87,9 @@ def tar_bytes(entries: Sequence[Entry]) -> bytes:
 
 @functools.lru_cache(maxsize=8)
 def compressed(data: bytes, compression: str) -> bytes:
-    """Compress `data` with `none`, `gzip` or `zstd`. The last needs the zstd program."""
+    """Compress `data` with `none`, `gzip` or `zstd`."""
     if compression == "zstd":
-        return subprocess.run(["zstd", "-q", "-c", "-1"], input=data, capture_output=True, check=True).stdout
+        return zstd.compress(data, 1)
     return gzip.compress(data, 1, mtime=0) if compression == "gzip" else data
 
 

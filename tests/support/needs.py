@@ -181,7 +181,6 @@ NEEDS: Final = {
     "wg": _apt("wireguard-tools", "wg"),
     "wireguard-go": Need(Source.APT, "wireguard-go", ("wireguard-go",), includes=("wg", "tun")),
     "xterm.js": Need(Source.BUILD, "npm on PATH", probe=_has_xterm),
-    "zstd": _apt("zstd", "zstd"),
     # Kernel features
     "fuse": _kernel("FUSE", Path("/dev/fuse").exists),
     "ipsec": _kernel("IPsec (xfrm_user, esp4)", lambda: not encryption_unsupported_reason(), "root"),

@@ -99,13 +99,16 @@ class HeldBlobs:
         if blob.digest not in await self._leased(stack):
             raise _corrupt_error(blob, "its bytes have another digest")
 
-    async def verify_layer(self, layer: ImageBlob, max_bytes: int) -> None:
-        """Raise CORRUPT unless a layer has its size and diff ID.
+    async def verify_size(self, layer: ImageBlob) -> None:
+        """Raise CORRUPT unless a layer has the size that its manifest declares."""
+        if (await self._client.content.info(layer.digest)).size_bytes != layer.size_bytes:
+            raise _corrupt_error(layer, "it has another size than the manifest declares")
+
+    async def verify_diff_id(self, layer: ImageBlob, max_bytes: int) -> None:
+        """Decompress a layer, and raise CORRUPT unless it has its diff ID.
 
         Nodes skip a layer whose snapshot exists, so a false diff ID would give an image the files of another.
         """
-        if (await self._client.content.info(layer.digest)).size_bytes != layer.size_bytes:
-            raise _corrupt_error(layer, "it has another size than the manifest declares")
         found, size_bytes = hashlib.sha256(), 0
         async with aclosing(decompress_stream(self._client.content.read(layer.digest), f"layer {layer.digest}")) as tar:
             data = await anext(tar, None)

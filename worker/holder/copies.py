@@ -20,6 +20,7 @@ from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.units import human_bytes
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.holder.blobs import HeldBlobs
+from swarmpy.worker.holder.unpacking import KEEP_S, UnpackedUploads
 from swarmpy.worker.image.collector import containerd_free_bytes
 from swarmpy.worker.image.fetch import PullSource
 from swarmpy.worker.image.peers import ImagePeers
@@ -48,6 +49,7 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
     ) -> None:
         self._client, self._images, self._peers, self._managers, self._clock = client, images, peers, managers, clock
         self._blobs = HeldBlobs(client, clock)
+        self._unpacked = UnpackedUploads(client, clock)
         self._reporting = asyncio.Lock()
         self._may_have_blobs = asyncio.Event()
 
@@ -82,8 +84,13 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
         async with self._operation() as store:
             if missing := await self._blobs.missing(image.stack, image.blobs):
                 raise SwarmError(Code.UNAVAILABLE, f"the node has not received {missing[0].digest}: upload it again")
-            for layer in request.unverified:
-                await self._blobs.verify_layer(from_proto(layer, ImageBlob), store.unpacker.limits.layer_bytes)
+            layers = [from_proto(layer, ImageBlob) for layer in request.unverified]
+            for layer in layers:
+                await self._blobs.verify_size(layer)
+            matched = await self._unpacked.unpack(store.unpacker, image, layers) if request.unpack else ()
+            for layer in layers:
+                if layer.digest not in matched:
+                    await self._blobs.verify_diff_id(layer, store.unpacker.limits.layer_bytes)
         return pb.ImageCopyResponse()
 
     async def HoldImage(self, request: pb.HoldImageRequest, context: Any) -> pb.ImageCopyResponse:
@@ -128,11 +135,13 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
                 return await stub.ReportBlobs(request, timeout=CALL_DEADLINE_S)
 
             kept = {stack: set(some.digests) for stack, some in (await self._managers.request(call)).stacks.items()}
+            await self._unpacked.release(KEEP_S if kept else 0.0)
             await self._blobs.retain(present, kept)
             if not kept:
                 self._may_have_blobs.clear()
 
     async def release_all(self) -> None:
+        await self._unpacked.release(0.0)
         await self._blobs.retain(await self._blobs.present(), {})
 
     @asynccontextmanager

@@ -190,17 +190,20 @@ async def query_expired_images(managers: ManagerConnection, names: Sequence[str]
 async def containerd_disk_usage(client: ContainerdConnection, driver: str) -> float:
     """Return the used percentage, as `df` computes it, of the fuller of containerd's content and snapshot disks."""
     percents = [0.0]
-    for disk in await _plugin_disks(client, _CONTENT_PLUGIN, f"type==io.containerd.snapshotter.v1,id=={driver}"):
+    for disk in await _plugin_disks(client, _CONTENT_PLUGIN, _snapshot_plugin(driver)):
         used = disk.f_blocks - disk.f_bfree
         percents.append(100 * used / max(1, used + disk.f_bavail))
     return max(percents)
 
 
-async def containerd_free_bytes(client: ContainerdConnection) -> float:
-    """Return the space for new blobs; infinite if containerd does not report where it keeps them."""
-    return min(
-        (disk.f_bavail * disk.f_frsize for disk in await _plugin_disks(client, _CONTENT_PLUGIN)), default=math.inf
-    )
+async def containerd_free_bytes(client: ContainerdConnection, driver: str = "") -> float:
+    """Return the space for new blobs or a storage driver's snapshots; infinite if containerd does not say where."""
+    disks = await _plugin_disks(client, _snapshot_plugin(driver) if driver else _CONTENT_PLUGIN)
+    return min((disk.f_bavail * disk.f_frsize for disk in disks), default=math.inf)
+
+
+def _snapshot_plugin(driver: str) -> str:
+    return f"type==io.containerd.snapshotter.v1,id=={driver}"
 
 
 async def _plugin_disks(client: ContainerdConnection, *filters: str) -> list[os.statvfs_result]:

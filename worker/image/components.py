@@ -12,6 +12,7 @@ from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageCatalog
 from swarmpy.worker.image.committer import ContainerCommitter
+from swarmpy.worker.image.compressor import LayerCompressor
 from swarmpy.worker.image.exporter import Exporter
 from swarmpy.worker.image.importer import Importer
 from swarmpy.worker.image.peers import ImagePeers
@@ -48,7 +49,7 @@ def build_image_components(
     images = ImageStore(
         client, driver, settings, clock=clock, rng=rng, platform=platform, retry_policy=retry_policy, peers=peers
     )
-    exporter = Exporter(client, images.local, images.catalog, images.platform)
+    exporter = Exporter(client, images.local, images.catalog, LayerCompressor(client, clock), images.platform)
     importer = Importer(client, driver, images.unpacker, clock, images.platform, images.catalog.holds)
     return ImageComponents(
         images=images,

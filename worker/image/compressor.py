@@ -1,43 +1,77 @@
-"""Compression of an image's uncompressed layers, which `load` and `import` store as they come, for a push."""
+"""Gzip copies of an image's layers, for a push or a save.
+
+`load` and `import` store uncompressed layers as they come. A swarm image has zstd layers, which Docker reads only since
+version 23.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import uuid
 import zlib
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Final
 
 import msgspec
 
+from swarmpy.archive.compression import decompress_stream
+from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.manifests import LAYERS, Descriptor, digest_of, gzip_layer_type
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.fetch import abort_ingest
-from swarmpy.worker.image.holds import suppress_cleanup_errors
+from swarmpy.worker.image.holds import suppress_cleanup_errors, with_lease
 from swarmpy.worker.image.local import ImageManifestAndConfig
-from swarmpy.worker.image.types import CHILD_LABEL, classify_error, manifest_labels
+from swarmpy.worker.image.types import CHILD_LABEL, UPLOADED_LABEL, classify_error, manifest_labels
 
 _GZIP_COPY_LABEL: Final = f"{CHILD_LABEL}.gzip"
-"""Label by which an uncompressed layer names and retains its compressed copy, so that it is compressed only once."""
+"""Label by which a layer names and retains its gzip copy, so that it is compressed only once."""
 _GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 
 
-def has_uncompressed_layers(documents: ImageManifestAndConfig) -> bool:
-    return not all(LAYERS[layer.media_type] for layer in documents.manifest.layers)
+class LayerCompressor:
+    """Makes one gzip copy at a time, because two images could need the same one."""
+
+    def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
+        self._client, self._clock = client, clock
+        self._lock = asyncio.Lock()
+
+    @asynccontextmanager
+    async def with_gzip(
+        self, documents: ImageManifestAndConfig, *, keep_uncompressed: bool = False
+    ) -> AsyncIterator[ImageManifestAndConfig]:
+        """Yield the image with gzip in place of its uncompressed layers and of the zstd layers from an upload.
+
+        The config, and so the image's ID, stays the same. A new manifest is stored until the block ends.
+
+        Raises:
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full.
+        """
+        digests = set()
+        for layer in documents.manifest.layers:
+            if LAYERS[layer.media_type] == "zstd":
+                if UPLOADED_LABEL in (await self._client.content.info(layer.digest)).labels:
+                    digests.add(layer.digest)
+            elif not LAYERS[layer.media_type] and not keep_uncompressed:
+                digests.add(layer.digest)
+        if not digests:
+            yield documents
+            return
+        async with with_lease(self._client, f"swarmpy-gzip-{uuid.uuid4().hex}", self._clock) as (_, client):
+            async with self._lock:
+                converted = await _replace_layers(client, documents, digests)
+            yield converted
 
 
-async def compress_image(client: ContainerdConnection, documents: ImageManifestAndConfig) -> ImageManifestAndConfig:
-    """Store a manifest for the same image in which every layer is compressed. `client` must have a lease.
-
-    The config, and so the image's ID, stays the same. Calls must not overlap, because they could write the same layer.
-
-    Raises:
-        SwarmError: RESOURCE_EXHAUSTED if the disk is full.
-    """
+async def _replace_layers(
+    client: ContainerdConnection, documents: ImageManifestAndConfig, digests: Collection[str]
+) -> ImageManifestAndConfig:
     kind = gzip_layer_type(documents.chosen.media_type)
     layers = [
-        layer if LAYERS[layer.media_type] else await _gzip_copy(client, layer, kind)
+        await _gzip_copy(client, layer, kind) if layer.digest in digests else layer
         for layer in documents.manifest.layers
     ]
     manifest = msgspec.structs.replace(documents.manifest, layers=tuple(layers), media_type=documents.chosen.media_type)
@@ -72,7 +106,8 @@ async def _write_gzip(client: ContainerdConnection, layer: Descriptor, ref: str)
             hasher.update(data)
             await writer.write(data)
 
-        async for chunk in client.content.read(layer.digest):
+        chunks = client.content.read(layer.digest)
+        async for chunk in decompress_stream(chunks, f"layer {layer.digest}") if LAYERS[layer.media_type] else chunks:
             await write(await asyncio.to_thread(compressor.compress, chunk))
         await write(compressor.flush())
         digest = f"sha256:{hasher.hexdigest()}"

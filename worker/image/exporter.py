@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tarfile
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, AsyncExitStack
 from typing import Final
 
 import msgspec
@@ -16,6 +16,7 @@ from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference, tags_in
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageCatalog
+from swarmpy.worker.image.compressor import LayerCompressor
 from swarmpy.worker.image.local import ImageManifestAndConfig, LocalImages
 from swarmpy.worker.image.types import to_registry_descriptor
 
@@ -28,8 +29,14 @@ class Exporter:
     """Exports images, one platform each: by default this node's, otherwise one that is available locally."""
 
     def __init__(
-        self, client: ContainerdConnection, local: LocalImages, catalog: ImageCatalog, platform: Platform
+        self,
+        client: ContainerdConnection,
+        local: LocalImages,
+        catalog: ImageCatalog,
+        compressor: LayerCompressor,
+        platform: Platform,
     ) -> None:
+        self.compressor = compressor
         self._client = client
         self._local = local
         self._catalog = catalog
@@ -48,10 +55,13 @@ class Exporter:
         selected = await self._select_images(
             [each for text in names for each in await self._expand_tags(text)], platform
         )
-        with self.hold(documents for documents, _ in selected):
-            for documents, _ in selected:
+        async with AsyncExitStack() as stack:
+            stack.enter_context(self.hold(documents for documents, _ in selected))
+            for number, (documents, references) in enumerate(selected):
                 for blob in image_blobs(documents):
                     await self._client.content.info(blob.digest)
+                loadable = self.compressor.with_gzip(documents, keep_uncompressed=True)
+                selected[number] = (await stack.enter_async_context(loadable), references)
             yield _tar_entry("oci-layout", msgspec.json.encode({"imageLayoutVersion": "1.0.0"}))
             yield _tar_entry("index.json", _build_index(selected))
             yield _tar_entry("manifest.json", _build_docker_manifest(selected))

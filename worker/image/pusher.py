@@ -17,9 +17,7 @@ from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.registry.upload import Uploader
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord
-from swarmpy.worker.image.compressor import compress_image, has_uncompressed_layers
 from swarmpy.worker.image.exporter import Exporter, image_blobs
-from swarmpy.worker.image.holds import with_lease
 from swarmpy.worker.image.local import ImageManifestAndConfig
 from swarmpy.worker.image.types import (
     SOURCE_LABEL,
@@ -50,7 +48,6 @@ class Pusher:
         self._clock = clock
         self._rng = rng
         self._retry_policy = retry_policy
-        self._compression_lock = asyncio.Lock()
 
     async def push(
         self, reference: str, *, auth: Credentials | None = None, watch: ProgressCallback | None = None
@@ -66,14 +63,13 @@ class Pusher:
         _, documents = await self._exporter.find(str(name))
         with self._exporter.hold([documents]):
             # A name with a digest promises that manifest, so it is pushed as it is.
-            if name.digest or not has_uncompressed_layers(documents):
+            if name.digest:
                 return await self._push(name, documents, auth, watch)
-            lease = f"swarmpy-push-{documents.chosen.digest}"
-            async with self._compression_lock, with_lease(self._client, lease, self._clock) as (_, client):
-                compressed = await compress_image(client, documents)
-                # The image is known by the digest that the registry will have, as after a pull.
-                exact = name.with_digest(compressed.target.digest)
-                await client.images.put(ImageRecord(str(exact), to_containerd_descriptor(compressed.target)))
+            async with self._exporter.compressor.with_gzip(documents) as compressed:
+                if compressed is not documents:
+                    # The image is known by the digest that the registry will have, as after a pull.
+                    exact = name.with_digest(compressed.target.digest)
+                    await self._client.images.put(ImageRecord(str(exact), to_containerd_descriptor(compressed.target)))
             return await self._push(name, compressed, auth, watch)
 
     async def _push(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -43,10 +43,10 @@ class LayerUnpacker:
     """Unpacks layers for one storage driver. A snapshot shared by several images is created only once."""
 
     def __init__(self, driver: str, limits: UnpackLimits, clock: Clock) -> None:
-        self._driver = driver
+        self.driver = driver
         self.limits = limits
         self._clock = clock
-        self._flights: SingleFlight[None] = SingleFlight(share_failures=False)
+        self._flights: SingleFlight[Descriptor | None] = SingleFlight(share_failures=False)
 
     async def unpack(
         self,
@@ -69,11 +69,11 @@ class LayerUnpacker:
             SwarmError: CORRUPT if a layer does not match its diff ID; RESOURCE_EXHAUSTED if it exceeds a limit or the
                 disk is full. The failed layer's snapshot is removed.
         """
-        snapshots = client.snapshots(self._driver)
+        snapshots = client.snapshots(self.driver)
         parent, total_bytes = "", 0
         for layer, diff_id, chain in zip(layers, diff_ids, chain_ids(diff_ids), strict=True):
             # Lease it before checking that it exists: it could be collected with another image at any time.
-            await client.leases.add(client.lease, containerd.snapshot_resource(self._driver, chain))
+            await client.leases.add(client.lease, containerd.snapshot_resource(self.driver, chain))
             limit_bytes = min(self.limits.layer_bytes, self.limits.image_bytes - total_bytes)
             job = _LayerUnpackJob(client, snapshots, layer, diff_id, chain, parent, where, limit_bytes, origin)
             if not await snapshots.exists(chain):
@@ -90,9 +90,39 @@ class LayerUnpacker:
             parent = chain
         return parent
 
-    async def _ensure_snapshot(self, job: _LayerUnpackJob) -> None:
-        if not await job.snapshots.exists(job.chain):
-            await self._extract(job, f"extract-{job.chain}", commit=True)
+    async def unpack_upload(
+        self,
+        client: ContainerdConnection,
+        diff_ids: Sequence[str],
+        new: Mapping[str, Descriptor],
+        where: str,
+        max_bytes: float,
+    ) -> AsyncIterator[Descriptor]:
+        """Unpack the layers in `new`, which has them by diff ID, and yield each one that has matched its diff ID.
+
+        This skips a layer whose snapshot exists, and stops at any other layer that is not new. It raises as `unpack`
+        does, also if the new snapshots together exceed `max_bytes`.
+        """
+        snapshots, parent = client.snapshots(self.driver), ""
+        for diff_id, chain in zip(diff_ids, chain_ids(diff_ids), strict=True):
+            await client.leases.add(client.lease, containerd.snapshot_resource(self.driver, chain))
+            if not await snapshots.exists(chain):
+                if (layer := new.get(diff_id)) is None:
+                    return
+                limit = int(min(self.limits.layer_bytes, max_bytes))
+                job = _LayerUnpackJob(client, snapshots, layer, diff_id, chain, parent, where, limit, LayerOrigin.SWARM)
+                # The result may be that of a concurrent job, whose blob says nothing about this one.
+                if await self._flights.run(chain, partial(self._ensure_snapshot, job)) == layer:
+                    yield layer
+                max_bytes -= (await snapshots.usage(chain)).size_bytes
+            parent = chain
+
+    async def _ensure_snapshot(self, job: _LayerUnpackJob) -> Descriptor | None:
+        """Return the layer if this call has unpacked it."""
+        if await job.snapshots.exists(job.chain):
+            return None
+        await self._extract(job, f"extract-{job.chain}", commit=True)
+        return job.layer
 
     async def _prove_diff_id(self, job: _LayerUnpackJob) -> None:
         """Unpack a layer once more, so that a diff ID alone does not get an image the files of a stack's upload."""

@@ -219,6 +219,7 @@ class BeginUploadRequest(_message.Message):
     DOCUMENTS_FIELD_NUMBER: _builtins.int
     FINGERPRINT_FIELD_NUMBER: _builtins.int
     CONTENT_DIGESTS_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
     stack: _builtins.str
     name: _builtins.str
     fingerprint: _builtins.str
@@ -230,6 +231,10 @@ class BeginUploadRequest(_message.Message):
     def content_digests(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """by the layer's digest"""
 
+    @_builtins.property
+    def part(self) -> _containers.RepeatedCompositeFieldContainer[Global___ImageBlob]:
+        """instead of documents: the first layers of an image, in order (feature level 11)"""
+
     def __init__(
         self,
         *,
@@ -238,10 +243,11 @@ class BeginUploadRequest(_message.Message):
         documents: _abc.Iterable[_builtins.bytes] | None = ...,
         fingerprint: _builtins.str = ...,
         content_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        part: _abc.Iterable[Global___ImageBlob] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digests", b"content_digests", "documents", b"documents", "fingerprint", b"fingerprint", "name", b"name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digests", b"content_digests", "documents", b"documents", "fingerprint", b"fingerprint", "name", b"name", "part", b"part", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -476,6 +482,9 @@ class VerifyUploadRequest(_message.Message):
 
     IMAGE_FIELD_NUMBER: _builtins.int
     UNVERIFIED_FIELD_NUMBER: _builtins.int
+    UNPACK_FIELD_NUMBER: _builtins.int
+    unpack: _builtins.bool
+    """the image is a part, and the node may verify its layers by unpacking them"""
     @_builtins.property
     def image(self) -> Global___SwarmImage: ...
     @_builtins.property
@@ -487,10 +496,11 @@ class VerifyUploadRequest(_message.Message):
         *,
         image: Global___SwarmImage | None = ...,
         unverified: _abc.Iterable[Global___ImageBlob] | None = ...,
+        unpack: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["image", b"image"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image", b"image", "unverified", b"unverified"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image", b"image", "unpack", b"unpack", "unverified", b"unverified"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,7 +27,7 @@ if _version_not_supported:
 
 class SwarmImagesStub:
     """Served by managers, for users. An upload is BeginUpload, NodeImageCopies.WriteBlob for each missing layer, and
-    CommitUpload. Each call can be repeated, so none has a request id.
+    CommitUpload. Each call can be repeated, so none has a request id. The parts of a large image take the same calls.
     """
 
     def __init__(self, channel):
@@ -60,7 +60,7 @@ class SwarmImagesStub:
 
 class SwarmImagesServicer:
     """Served by managers, for users. An upload is BeginUpload, NodeImageCopies.WriteBlob for each missing layer, and
-    CommitUpload. Each call can be repeated, so none has a request id.
+    CommitUpload. Each call can be repeated, so none has a request id. The parts of a large image take the same calls.
     """
 
     def ListSwarmImages(self, request, context):
@@ -77,6 +77,7 @@ class SwarmImagesServicer:
 
     def CommitUpload(self, request, context):
         """Verifies the layers, and returns when enough nodes hold the image or an attempt to add a holder has failed.
+        For a part, it returns an empty response as soon as the layers are verified.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -121,7 +122,7 @@ def add_SwarmImagesServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class SwarmImages:
     """Served by managers, for users. An upload is BeginUpload, NodeImageCopies.WriteBlob for each missing layer, and
-    CommitUpload. Each call can be repeated, so none has a request id.
+    CommitUpload. Each call can be repeated, so none has a request id. The parts of a large image take the same calls.
     """
 
     @staticmethod

@@ -28,7 +28,7 @@ GRPC_VERSION: str
 
 class SwarmImagesStub:
     """Served by managers, for users. An upload is BeginUpload, NodeImageCopies.WriteBlob for each missing layer, and
-    CommitUpload. Each call can be repeated, so none has a request id.
+    CommitUpload. Each call can be repeated, so none has a request id. The parts of a large image take the same calls.
     """
 
     @_typing.overload
@@ -38,25 +38,29 @@ class SwarmImagesStub:
     ListSwarmImages: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.ListSwarmImagesRequest, _swarm_images_pb2.ListSwarmImagesResponse]
     BeginUpload: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.BeginUploadRequest, _swarm_images_pb2.BeginUploadResponse]
     CommitUpload: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.CommitUploadRequest, _swarm_images_pb2.CommitUploadResponse]
-    """Verifies the layers, and returns when enough nodes hold the image or an attempt to add a holder has failed."""
+    """Verifies the layers, and returns when enough nodes hold the image or an attempt to add a holder has failed.
+    For a part, it returns an empty response as soon as the layers are verified.
+    """
     RemoveSwarmImage: _grpc.UnaryUnaryMultiCallable[_swarm_images_pb2.RemoveSwarmImageRequest, _swarm_images_pb2.RemoveSwarmImageResponse]
 
 @_typing.type_check_only
 class SwarmImagesAsyncStub(SwarmImagesStub):
     """Served by managers, for users. An upload is BeginUpload, NodeImageCopies.WriteBlob for each missing layer, and
-    CommitUpload. Each call can be repeated, so none has a request id.
+    CommitUpload. Each call can be repeated, so none has a request id. The parts of a large image take the same calls.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListSwarmImages: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.ListSwarmImagesRequest, _swarm_images_pb2.ListSwarmImagesResponse]  # type: ignore[assignment]
     BeginUpload: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.BeginUploadRequest, _swarm_images_pb2.BeginUploadResponse]  # type: ignore[assignment]
     CommitUpload: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.CommitUploadRequest, _swarm_images_pb2.CommitUploadResponse]  # type: ignore[assignment]
-    """Verifies the layers, and returns when enough nodes hold the image or an attempt to add a holder has failed."""
+    """Verifies the layers, and returns when enough nodes hold the image or an attempt to add a holder has failed.
+    For a part, it returns an empty response as soon as the layers are verified.
+    """
     RemoveSwarmImage: _aio.UnaryUnaryMultiCallable[_swarm_images_pb2.RemoveSwarmImageRequest, _swarm_images_pb2.RemoveSwarmImageResponse]  # type: ignore[assignment]
 
 class SwarmImagesServicer(metaclass=_abc_1.ABCMeta):
     """Served by managers, for users. An upload is BeginUpload, NodeImageCopies.WriteBlob for each missing layer, and
-    CommitUpload. Each call can be repeated, so none has a request id.
+    CommitUpload. Each call can be repeated, so none has a request id. The parts of a large image take the same calls.
     """
 
     @_abc_1.abstractmethod
@@ -79,7 +83,9 @@ class SwarmImagesServicer(metaclass=_abc_1.ABCMeta):
         request: _swarm_images_pb2.CommitUploadRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_swarm_images_pb2.CommitUploadResponse, _abc.Awaitable[_swarm_images_pb2.CommitUploadResponse]]:
-        """Verifies the layers, and returns when enough nodes hold the image or an attempt to add a holder has failed."""
+        """Verifies the layers, and returns when enough nodes hold the image or an attempt to add a holder has failed.
+        For a part, it returns an empty response as soon as the layers are verified.
+        """
 
     @_abc_1.abstractmethod
     def RemoveSwarmImage(

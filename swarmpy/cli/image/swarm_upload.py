@@ -8,11 +8,12 @@ import shutil
 import signal
 import tempfile
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from swarmpy.build.base_images import find_local_image
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.program import OutputCallback, Program
 from swarmpy.cli.image.credentials import auth_for
@@ -24,13 +25,15 @@ from swarmpy.model.access import Role, is_granted
 from swarmpy.model.image import PullStep
 from swarmpy.model.swarm_image import ImageBlob, SwarmImage, image_name
 from swarmpy.registry.reference import parse_reference
-from swarmpy.shipping.archives import read_archive
+from swarmpy.shipping.archives import pack_archive_stream, read_archive
 from swarmpy.shipping.buildah import BuildahBuilder
+from swarmpy.shipping.builders import Builder, pack_images
 from swarmpy.shipping.docker import DockerBuilder
-from swarmpy.shipping.images import ImageDocuments, PackedImage, assemble
-from swarmpy.shipping.layers import PackedLayer
+from swarmpy.shipping.images import PackedImage
+from swarmpy.shipping.layers import Packing
 from swarmpy.shipping.platforms import node_platforms
 from swarmpy.shipping.podman import PodmanBuilder
+from swarmpy.shipping.shipment import Shipment, start_shipment
 from swarmpy.stack.convert import check_stack_name
 from swarmpy.units import human_bytes
 
@@ -38,7 +41,6 @@ if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
     from swarmpy.client.swarm_images import UploadResult
-    from swarmpy.shipping.builders import Builder, StoredImage
 
 BUILDER_ENV_VAR: Final = "SWARMPY_BUILDER"
 SLOW_EXPORT_S: Final = 3.0
@@ -151,62 +153,9 @@ def _unwind_on_sigterm() -> Iterator[None]:
             signal.raise_signal(signal.SIGTERM)
 
 
-async def pack(builder: Builder, images: Sequence[StoredImage], skip: Collection[str], directory: Path) -> PackedImage:
-    """Export the layers of an image's platforms from its builder, except those whose diff IDs are in `skip`."""
-    layers: dict[str, PackedLayer] = {}
-    for image in images:
-        if missing := {one for one in image.config.diff_ids if one not in skip and one not in layers}:
-            exported = await builder.export(image, missing, Path(tempfile.mkdtemp(dir=directory)))
-            if absent := missing - exported.keys():
-                raise SwarmError(Code.CORRUPT, f"{builder.name} did not export layer {min(absent)}: build it again")
-            layers |= {one: exported[one] for one in missing}
-    return PackedImage(tuple(image.config for image in images), layers)
-
-
-def documents_of(image: PackedImage, known: Mapping[str, ImageBlob]) -> ImageDocuments:
-    return assemble(image.configs, {**known, **{one: layer.blob for one, layer in image.layers.items()}})
-
-
-async def upload(
-    session: Session,
-    client: Client,
-    stack: str,
-    name: str,
-    image: PackedImage,
-    documents: ImageDocuments,
-    *,
-    quiet: bool,
-) -> SwarmImage:
-    """Upload an image and print its progress, unless `quiet`."""
-    printer = LayerProgressPrinter(session.out, PUSH_LABELS, live=session.terminal)
-
-    def show(blob: ImageBlob, done_bytes: int) -> None:
-        stage = "done" if done_bytes == blob.size_bytes else "fetching"
-        printer(PullStep(digest=blob.digest, stage=stage, done_bytes=done_bytes, total_bytes=blob.size_bytes))
-
-    result = await send(session, client, stack, name, image, documents, None if quiet else show)
-    if not quiet:
-        session.echo(uploaded_line(name, result))
-        session.out.flush()
-    return result.status.image
-
-
-async def send(
-    session: Session,
-    client: Client,
-    stack: str,
-    name: str,
-    image: PackedImage,
-    documents: ImageDocuments,
-    on_progress: Callable[[ImageBlob, int], None] | None,
-) -> UploadResult:
-    """Upload an image and print the warnings. `on_progress` gets a layer and how many of its bytes have been sent."""
-    result = await client.swarm_images.upload(
-        *(stack, name, documents.documents, {layer.blob.digest: layer.path for layer in image.layers.values()}),
-        fingerprint=documents.fingerprint,
-        content_digests=documents.content_digests,
-        on_progress=on_progress,
-    )
+async def finish_upload(session: Session, shipment: Shipment, name: str, image: PackedImage) -> UploadResult:
+    """Upload the rest of a packed image, and print the warnings."""
+    result = await shipment.finish(name, image)
     for warning in result.warnings:
         session.warn(f"Warning: {warning}")
     return result
@@ -226,19 +175,33 @@ def push_to_swarm(session: Session, source: str, stack: str, choice: str | None,
     is_archive = path.is_file() or source.startswith((".", "/")) or source.endswith(_ARCHIVE_SUFFIXES)
     if is_archive and not path.is_file():
         raise not_found(f"the archive {source} is not a file: check the path")
-    name = "" if is_archive else _short_name(source)
+    name = _archive_name(path, "") if is_archive else _short_name(source)
+    printer = LayerProgressPrinter(session.out, PUSH_LABELS, live=session.terminal)
+
+    def show(blob: ImageBlob, done_bytes: int) -> None:
+        stage = "done" if done_bytes == blob.size_bytes else "fetching"
+        printer(PullStep(digest=blob.digest, stage=stage, done_bytes=done_bytes, total_bytes=blob.size_bytes))
 
     async def work(client: Client) -> SwarmImage:
         await check_may_upload(client, stack)
-        known = await client.swarm_images.layers(stack)
-        with temporary_directory() as directory:
+        shipment = await start_shipment(client, stack, None if quiet else show)
+
+        async def read(packing: Packing) -> PackedImage:
+            nonlocal name
             with session.warn_if_slow(f"Compressing the new layers of {source}...", SLOW_EXPORT_S):
-                if is_archive:
-                    image, saved_as = await asyncio.to_thread(read_archive, path, directory, known)
-                else:
-                    image, saved_as = await _pack_named(session, client, source, choice, known, directory), ""
-            own = name or _archive_name(path, saved_as)
-            return await upload(session, client, stack, own, image, documents_of(image, known), quiet=quiet)
+                if not is_archive:
+                    return await _pack_named(session, client, source, choice, shipment.known, directory, packing)
+                image, saved_as = await asyncio.to_thread(read_archive, path, directory, shipment.known, packing)
+                name = _archive_name(path, saved_as)
+                return image
+
+        with temporary_directory() as directory:
+            image = await shipment.pack(name, read)
+            result = await finish_upload(session, shipment, name, image)
+        if not quiet:
+            session.echo(uploaded_line(name, result))
+            session.out.flush()
+        return result.status.image
 
     session.echo(session.run(work).id)
 
@@ -253,7 +216,13 @@ def _short_name(reference: str) -> str:
 
 
 async def _pack_named(
-    session: Session, client: Client, name: str, choice: str | None, skip: Collection[str], directory: Path
+    session: Session,
+    client: Client,
+    name: str,
+    choice: str | None,
+    skip: Collection[str],
+    directory: Path,
+    packing: Packing,
 ) -> PackedImage:
     """Pack an image from the first store that has it. A node on this machine is the first, any other the last."""
     stores = list(_builder_names(session, choice))
@@ -267,24 +236,10 @@ async def _pack_named(
             searched.append(f"{store} ({error.message})")
             continue
         searched.append(store)
-        if builder is None:
-            image = await _pack_from_node(client, name, skip, directory)
-        else:
-            found = await builder.find(name, platforms)
-            image = await pack(builder, found, skip, directory) if found else None
-        if image is not None:
+        if builder is None and await find_local_image(client, name, "") is not None:
             session.warn(f"Using {name} from {store}")
-            return image
+            return await pack_archive_stream(client.images.save([str(parse_reference(name))]), skip, directory, packing)
+        if builder is not None and (found := await builder.find(name, platforms)):
+            session.warn(f"Using {name} from {store}")
+            return await pack_images(builder, found, skip, directory, packing)
     raise not_found(f"there is no image {name} in {', '.join(searched)}: build or pull it first, or name an archive")
-
-
-async def _pack_from_node(client: Client, name: str, skip: Collection[str], directory: Path) -> PackedImage | None:
-    from swarmpy.build.base_images import find_local_image
-
-    if await find_local_image(client, name, "") is None:
-        return None
-    archive = directory / "image.tar"
-    with await asyncio.to_thread(archive.open, "wb") as file:
-        async for chunk in client.images.save([str(parse_reference(name))]):
-            await asyncio.to_thread(file.write, chunk)
-    return (await asyncio.to_thread(read_archive, archive, directory, skip))[0]

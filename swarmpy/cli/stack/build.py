@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 import codecs
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.image.swarm_upload import (
     check_may_upload,
     choose_builder,
-    documents_of,
-    pack,
-    send,
+    finish_upload,
     temporary_directory,
     uploaded_line,
 )
@@ -22,11 +21,12 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.engines import database_base
 from swarmpy.model.swarm_image import ImageBlob, image_name, repository
 from swarmpy.registry.platforms import Platform, host_platform, rank_platform
-from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage
+from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage, pack_images
 from swarmpy.shipping.copied_secrets import find_copies
-from swarmpy.shipping.images import ImageDocuments, PackedImage, reuse_layers
+from swarmpy.shipping.images import PackedImage
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
 from swarmpy.shipping.project_files import printable
+from swarmpy.shipping.shipment import start_shipment
 from swarmpy.stack.builds import StackImage, in_build_order
 from swarmpy.units import human_bytes
 
@@ -154,22 +154,36 @@ class StackBuild:
         self, builder: Builder, name: str, built: Sequence[StoredImage], current: Sequence[str], *, upload: bool
     ) -> str:
         """Return the reference of a built image, after uploading it unless one of `current` has the same content."""
-        stored = await self._client.swarm_images.available(self._stack)
-        known = {layer.diff_id: layer for one in reversed(stored) for layer in one.layers}
+        sent_bytes: dict[str, int] = {}
+        total = ""  # it is known once all layers are packed
+
+        def show(blob: ImageBlob, done_bytes: int) -> None:
+            sent_bytes[blob.digest] = done_bytes
+            self._show(name, f"uploading {human_bytes(sum(sent_bytes.values()))}{total and f' of {total}'}")
+
+        shipment = await start_shipment(self._client, self._stack, show, is_dry_run=not upload)
         with temporary_directory() as directory:
             self._show(name, "compressing the new layers")
-            image = reuse_layers(await pack(builder, built, known, directory), known)
+            image = await shipment.pack(
+                name, partial(pack_images, builder, built, shipment.known, directory), reuse=True
+            )
             await self._warn_of_copied_secrets(name, image)
-            documents = documents_of(image, known)
-            same = {one.id for one in stored if one.fingerprint == documents.fingerprint}
-            if reference := next((one for one in current if one in same), None):
+            documents = shipment.documents(image)
+            same = {stored.id for stored in shipment.available if stored.fingerprint == documents.fingerprint}
+            if reference := next((image_id for image_id in current if image_id in same), None):
                 self._board.event(f"Image {name} is unchanged")
                 self._show(name, "unchanged", is_done=True)
                 return reference
             if not upload:
                 self._show(name, "", is_done=True)
                 return f"{repository(self._stack, name)}@{documents.digest}"
-            return await self._upload(name, image, documents)
+            total = human_bytes(sum(layer.blob.size_bytes for layer in image.layers.values()))
+            self._show(name, f"uploading {total}")
+            result = await finish_upload(self._session, shipment, name, image)
+        if not self._board.is_quiet:
+            self._board.event(uploaded_line(name, result))
+        self._show(name, f"{human_bytes(result.sent_bytes)} uploaded", is_done=True)
+        return result.status.image.id
 
     async def _warn_of_copied_secrets(self, name: str, image: PackedImage) -> None:
         copies = await asyncio.to_thread(find_copies, self._secrets, [layer.path for layer in image.layers.values()])
@@ -180,21 +194,6 @@ class StackBuild:
                     "can read it: list the file in .dockerignore"
                 )
             )
-
-    async def _upload(self, name: str, image: PackedImage, documents: ImageDocuments) -> str:
-        total = human_bytes(sum(layer.blob.size_bytes for layer in image.layers.values()))
-        sent_bytes: dict[str, int] = {}
-
-        def show(blob: ImageBlob, done_bytes: int) -> None:
-            sent_bytes[blob.digest] = done_bytes
-            self._show(name, f"uploading {human_bytes(sum(sent_bytes.values()))} of {total}")
-
-        self._show(name, f"uploading {total}")
-        result = await send(self._session, self._client, self._stack, name, image, documents, show)
-        if not self._board.is_quiet:
-            self._board.event(uploaded_line(name, result))
-        self._show(name, f"{human_bytes(result.sent_bytes)} uploaded", is_done=True)
-        return result.status.image.id
 
     def _show(self, name: str, text: str, *, is_done: bool = False) -> None:
         built = f"built in {self._built_in[name]}" if name in self._built_in else ""

@@ -54,7 +54,7 @@ class NodeInstallation:
         self._worker.check_reachable()
         return []
 
-    async def verify(self, image: SwarmImage, layers: Sequence[ImageBlob]) -> None:
+    async def verify(self, image: SwarmImage, layers: Sequence[ImageBlob], *, unpack: bool = False) -> None:
         self._worker.check_reachable()
         self._installations.images[self._worker.name].add(image.id)
 

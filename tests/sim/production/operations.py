@@ -35,7 +35,7 @@ from tests.sim.production.project_files import with_files
 from tests.sim.production.terminal import connect
 from tests.sim.production.worker import TICK_S, is_bad, listening_port
 from tests.support.images import ImageBuilder
-from tests.support.swarm_images import documents_of
+from tests.support.swarm_images import documents_of, part_of
 
 DETACH_TIMEOUT_S = 120.0
 
@@ -246,10 +246,18 @@ class Operations(Actor):
 
     async def _upload_image(self) -> str:
         spec, number = self.cluster.service(WEB).spec, self.model.next_number()
-        documents = documents_of(ImageBuilder().raw_layer(str(number).encode()).build())
+        image = ImageBuilder().raw_layer(str(number).encode()).build()
+        documents = documents_of(image)
         fields = {"stack": shop.STACK, "name": f"app-{listening_port(spec.task.container.image)}-{number}"}
+        if number % 2:  # a large image sends a part first
+            part_id = (await self._call(DEPLOYER, "SwarmImages/BeginUpload", part=part_of(image), **fields)).image_id
+            await self._call(DEPLOYER, "SwarmImages/CommitUpload", image_id=part_id)
         image_id = (await self._call(DEPLOYER, "SwarmImages/BeginUpload", documents=documents, **fields)).image_id
         await self._call(DEPLOYER, "SwarmImages/CommitUpload", image_id=image_id)
+        parts = [
+            row for row in self.cluster.store.view().all(SWARM_IMAGES) if row.is_part and row.name == fields["name"]
+        ]
+        assert not parts, "rule 1: a finished upload has left its part"
         return image_id
 
     async def wait(self) -> None:

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
-from swarmpy.cli.image.swarm_upload import documents_of, send, temporary_directory
+from swarmpy.cli.image.swarm_upload import finish_upload, temporary_directory
 from swarmpy.cli.stack.adoption import kept
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model import adoption as model
 from swarmpy.model.engines import database_base
 from swarmpy.model.swarm_image import image_name
 from swarmpy.registry.reference import parse_reference
-from swarmpy.shipping.archives import read_archive
+from swarmpy.shipping.archives import pack_archive_stream
+from swarmpy.shipping.shipment import start_shipment
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
@@ -89,16 +90,13 @@ class ImageProvider:
 
     async def _upload(self, image_id: str, name: str) -> str:
         """Store Docker's image as a swarm image, and return its id."""
-        client, stack = self._client, self._request.name
-        known = await client.swarm_images.layers(stack)
+        shipment = await start_shipment(self._client, self._request.name)
         with temporary_directory() as directory:
-            archive = directory / "image.tar"
-            with await asyncio.to_thread(archive.open, "wb") as file:
-                async with contextlib.aclosing(client.on_node(self._node_id).adoptions.save_image(image_id)) as chunks:
-                    async for chunk in chunks:
-                        await asyncio.to_thread(file.write, chunk)
-            image, _ = await asyncio.to_thread(read_archive, archive, directory, known)
-            result = await send(self._session, client, stack, name, image, documents_of(image, known), None)
+            async with contextlib.aclosing(
+                self._client.on_node(self._node_id).adoptions.save_image(image_id)
+            ) as chunks:
+                image = await shipment.pack(name, partial(pack_archive_stream, chunks, shipment.known, directory))
+            result = await finish_upload(self._session, shipment, name, image)
         return result.status.image.id
 
 

@@ -22,14 +22,15 @@ from swarmpy.manager.api.swarm_images import SwarmImagesServicer
 from swarmpy.manager.api.tunnels.image_calls import authorize_blob_write
 from swarmpy.manager.images import plan
 from swarmpy.manager.images.directory import ImageDirectoryServicer
+from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.images.loop import POLL_INTERVAL_S, RETRY_DELAY_S, ImageReplicator
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SWARM_IMAGES, TASKS
 from swarmpy.model import features
 from swarmpy.model.access import Grant, Quota, Role
 from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Platform
+from swarmpy.model.node import Capability, Platform
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.model.states import Availability, NodeState, Runtime, TaskState
+from swarmpy.model.states import Availability, NodeRole, NodeState, Runtime, TaskState
 from swarmpy.model.swarm_image import SwarmImage
 from swarmpy.model.task import Task
 from swarmpy.rpc.policy import PACKAGE
@@ -37,7 +38,7 @@ from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, run_control_loops
 from tests.support.images import ImageBuilder, index
 from tests.support.store import put, running_store
-from tests.support.swarm_images import documents_of
+from tests.support.swarm_images import documents_of, part_of
 from tests.support.users import access_api, grant, in_stack
 
 BASE = bytes(range(256)) * 40
@@ -67,8 +68,8 @@ class ImageSwarm(FakeCluster):
             await self.hold(node_id, image)
             return [pb.MissingBlob(blob={"digest": one.digest}) for one in image.layers if one.digest not in known]
 
-        async def verify(image, unverified):
-            self.unverified = [layer.digest for layer in unverified]
+        async def verify(image, unverified, *, unpack):
+            self.unverified, self.has_unpacked = [layer.digest for layer in unverified], unpack
 
         yield SimpleNamespace(image_copies=SimpleNamespace(prepare=prepare, verify=verify))
 
@@ -84,6 +85,14 @@ class ImageSwarm(FakeCluster):
     async def commit(self, image, stack="shop"):
         begun = await self.begin(image, stack)
         return await self.api.CommitUpload(pb.CommitUploadRequest(image_id=begun.image_id), None)
+
+    async def push_part(self, image, count, caller=LOCAL_ADMIN):
+        with acting_as(caller):
+            request = pb.BeginUploadRequest(stack="shop", name="web", part=part_of(image, count))
+            part_id = (await self.api.BeginUpload(request, None)).image_id
+            await self.api.CommitUpload(pb.CommitUploadRequest(image_id=part_id), None)
+        await settle()
+        return part_id
 
     async def push(self, image, stack="shop"):
         return (await self.commit(image, stack)).status.image.id
@@ -139,6 +148,71 @@ async def test_a_new_version_goes_to_the_holders_of_its_base_and_sends_only_its_
         assert swarm.holders(await swarm.push(second)) == "ab"
         assert swarm.unverified == [second.layers[1]]
         assert not (await swarm.begin(second)).missing
+
+
+async def test_parts_are_checked_and_copied_once_and_end_with_their_upload():
+    async with image_swarm("abcde") as swarm:
+        image = built()
+        assert swarm.holders(await swarm.push_part(image, 1)) == "ab"
+        assert (swarm.unverified, swarm.has_unpacked) == ([image.layers[0]], True)
+        assert swarm.holders(await swarm.push_part(image, 2)) == "ab"
+        assert swarm.unverified == [image.layers[1]]
+        assert not (await swarm.begin(image)).missing
+        image_id = await swarm.push(image)
+        assert (swarm.unverified, swarm.holders(image_id), swarm.image_ids()) == ([], "ab", {image_id})
+
+
+async def test_the_part_of_an_interrupted_upload_cannot_be_deployed_and_yields_its_quota():
+    async with image_swarm() as swarm:
+        ann = deployer("shop", image_bytes=13_000)
+        part_id = await swarm.push_part(built(), 2, ann)
+        (listed,) = (await swarm.api.ListSwarmImages(pb.ListSwarmImagesRequest(), None)).images
+        assert (listed.image.id, listed.image.pushed_at, list(listed.ready_holders)) == (part_id, 0.0, [])
+        with pytest.raises(SwarmError, match="the swarm has no image"):
+            check_image_exists(swarm.store.view(), part_id)
+        with pytest.raises(SwarmError, match="exceeds the quota"):
+            await swarm.push_part(ImageBuilder().raw_layer(BASE[::-1], "none").build(), 1, ann)
+        other = await swarm.begin(ImageBuilder().raw_layer(BASE[::-1], "none").build(), "shop", ann)
+        assert swarm.image_ids() == {other.image_id}
+
+
+@pytest.mark.parametrize(
+    ("change", "caller", "expected"),
+    [
+        ({}, deployer("shop"), True),
+        ({"role": NodeRole.MANAGER}, deployer("shop"), False),
+        ({"role": NodeRole.MANAGER}, LOCAL_ADMIN, True),
+        ({"availability": Availability.DRAIN}, LOCAL_ADMIN, False),
+    ],
+)
+async def test_a_node_unpacks_a_part_only_if_the_uploader_could_run_a_task_there(change, caller, expected):
+    async with image_swarm("a") as swarm:
+        node = swarm.store.view().get(NODES, "a")
+        await put(swarm.store, NODES, replace(node, spec=replace(node.spec, **change)))
+        await swarm.push_part(built(), 1, caller)
+        assert swarm.has_unpacked is expected
+
+
+async def test_new_zstd_layers_need_all_nodes_even_those_that_are_down():
+    def with_zstd(*layers):
+        image = ImageBuilder()
+        for layer in layers:
+            image.raw_layer(layer, "zstd")
+        return image.build()
+
+    async def describe(name, *capabilities):
+        node = swarm.store.view().get(NODES, name)
+        await put(swarm.store, NODES, replace(node, description=replace(node.description, capabilities=capabilities)))
+
+    async with image_swarm() as swarm:
+        for name in "abc":
+            await describe(name, Capability.CONTAINER, Capability.ZSTD_LAYERS)
+        await swarm.push(with_zstd(BASE))
+        await describe("c", Capability.CONTAINER)
+        await swarm.set_node("c", state=NodeState.DOWN)
+        with pytest.raises(SwarmError, match="not all nodes support that"):
+            await swarm.push(with_zstd(BASE, b"1" * 1024))
+        await swarm.push(ImageBuilder().raw_layer(BASE, "zstd").raw_layer(b"1" * 1024).build())
 
 
 async def test_a_known_layer_under_another_diff_id_is_verified_again():

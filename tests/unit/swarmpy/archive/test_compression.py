@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from swarmpy.archive.compression import CHUNK_BYTES, decompress_stream
+from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
 
 DATA = bytes(range(256)) * 40
@@ -51,10 +52,22 @@ async def test_output_chunk_size_is_bounded(pack: Pack) -> None:
     [
         (gzip.compress(DATA)[:-9], "in.tar is truncated"),
         (bz2.compress(DATA)[:20] + bytes(200), "in.tar cannot be decompressed"),
-        (b"\x28\xb5\x2f\xfd" + bytes(20), "in.tar is compressed with zstd: decompress it with `zstd -d`"),
+        (b"\x28\xb5\x2f\xfd" + b"\xff" * 20, "in.tar cannot be decompressed"),
+        (zstd.compress(DATA)[:-5], "in.tar is truncated"),
     ],
 )
 async def test_invalid_input_is_rejected(data: bytes, said: str) -> None:
     with pytest.raises(SwarmError, match=said) as caught:
         await unpack(data)
     assert caught.value.code is Code.INVALID_ARGUMENT
+
+
+@pytest.mark.parametrize("size", [1, 7, 1 << 20])
+async def test_zstd_frames_are_read_across_frames_of_metadata(size: int) -> None:
+    metadata = b"\x50\x2a\x4d\x18\x02\x00\x00\x00hi"
+    assert await unpack(zstd.compress(DATA) + metadata + zstd.compress(DATA[::-1]), size) == DATA + DATA[::-1]
+
+
+async def test_zstd_output_is_bounded() -> None:
+    sizes = [len(piece) async for piece in decompress_stream(of(zstd.compress(bytes(5 * CHUNK_BYTES)), 1 << 20))]
+    assert (sum(sizes), max(sizes)) == (5 * CHUNK_BYTES, CHUNK_BYTES)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import json
+import random
 import tarfile
 import zlib
 
 import pytest
 
+from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Node, NodeDescription, NodeSpec
 from swarmpy.model.node import Platform as NodePlatform
@@ -17,7 +20,7 @@ from swarmpy.registry.platforms import parse_platform
 from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.copied_secrets import find_copies
 from swarmpy.shipping.images import PackedImage, assemble, parse_config, reuse_layers
-from swarmpy.shipping.layers import describe_layer, pack_layer, zstd
+from swarmpy.shipping.layers import Packing, describe_layer, pack_layer
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
 from tests.support.images import Entry, ImageBuilder, index, tar_bytes, write_docker_tar, write_layout_tar
 
@@ -106,12 +109,23 @@ def test_a_zstd_layer_is_packed_like_its_contents(tmp_path):
         pack_layer(io.BytesIO(frames[:-5]), tmp_path)
 
 
-def test_a_secret_is_found_in_a_layer_by_its_name_and_content(tmp_path):
+def test_a_layer_is_packed_to_the_same_zstd_file_from_any_source(tmp_path):
+    plain = tar_bytes([Entry("a", random.Random(0).randbytes(1 << 20) * 20)])
+    sources = (plain, gzip.compress(plain, 0), zstd.compress(plain, 1))
+    layers = [pack_layer(io.BytesIO(source), tmp_path, Packing(uses_zstd=True)) for source in sources]
+    (blob,) = {layer.blob for layer in layers}
+    gzipped = pack_layer(io.BytesIO(plain), tmp_path).blob
+    assert (blob.diff_id, blob.content_digest) == (gzipped.diff_id, gzipped.content_digest)
+    assert blob.media_type.endswith("+zstd") and zstd.decompress(layers[0].path.read_bytes()) == plain
+
+
+@pytest.mark.parametrize("uses_zstd", [False, True])
+def test_a_secret_is_found_in_a_layer_by_its_name_and_content(tmp_path, uses_zstd):
     files = {name: tmp_path / name for name in ("pw.txt", "token", "other")}
     for file in files.values():
         file.write_text("hunter2")
     entries = [Entry("app/pw.txt", b"hunter2"), Entry("app/token", b"example"), Entry("app/word", b"hunter2")]
-    packed = pack_layer(io.BytesIO(tar_bytes(entries)), tmp_path)
+    packed = pack_layer(io.BytesIO(tar_bytes(entries)), tmp_path, Packing(uses_zstd))
     assert find_copies(files.values(), [packed.path]) == {files["pw.txt"]: "/app/pw.txt"}
 
 

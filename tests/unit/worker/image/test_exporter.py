@@ -11,11 +11,13 @@ from typing import Any, cast
 
 import pytest
 
+from swarmpy.clock import SystemClock
 from swarmpy.registry.manifests import Descriptor, Manifest
 from swarmpy.registry.platforms import host_platform
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageCatalog, ImageEntry
+from swarmpy.worker.image.compressor import LayerCompressor
 from swarmpy.worker.image.exporter import Exporter
 from swarmpy.worker.image.holds import InUseImageTracker
 from swarmpy.worker.image.local import LocalImages
@@ -75,6 +77,7 @@ async def test_image_is_saved_once_with_the_requested_names(
         client,
         local,
         cast(ImageCatalog, SimpleNamespace(find=_found, list=_list, holds=InUseImageTracker())),
+        LayerCompressor(client, SystemClock()),
         host_platform(),
     )
     data = b"".join([piece async for piece in exporter.save(asked)])

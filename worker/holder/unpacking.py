@@ -1,0 +1,60 @@
+"""Unpacking of a large upload's layers while later layers still arrive.
+
+containerd computes a layer's diff ID while it unpacks it. So this is also the check of the upload, and a task that
+starts on this node finds the snapshots ready.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Collection
+from typing import Final
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.model.swarm_image import ImageBlob, SwarmImage
+from swarmpy.registry.manifests import Descriptor
+from swarmpy.worker.containerd.client import ContainerdConnection
+from swarmpy.worker.image.collector import containerd_free_bytes
+from swarmpy.worker.image.unpack import LayerUnpacker
+
+KEEP_S: Final = 900.0
+"""How long the snapshots wait for a task. The node may never get one."""
+_LEASE_LABEL: Final = "swarmpy.unpacked-upload"
+
+_log: Final = structlog.get_logger()
+
+
+class UnpackedUploads:
+    """The snapshots of recent uploads, which leases keep until they expire."""
+
+    def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
+        self._client, self._clock = client, clock
+
+    async def unpack(self, unpacker: LayerUnpacker, part: SwarmImage, new: Collection[ImageBlob]) -> set[str]:
+        """Unpack the new layers of a part, and return the digests of those that have matched their diff IDs.
+
+        The caller must check the other layers. They include a damaged layer, and one that would take more than half
+        of the free disk space.
+        """
+        descriptors = {layer.diff_id: Descriptor(layer.media_type, layer.digest, layer.size_bytes) for layer in new}
+        diff_ids, matched = [layer.diff_id for layer in part.layers], set[str]()
+        try:
+            lease = await self._client.leases.create(
+                f"swarmpy-unpacked-{uuid.uuid4().hex}", {_LEASE_LABEL: "true"}, expires_at_s=self._clock.now() + KEEP_S
+            )
+            max_bytes = await containerd_free_bytes(self._client, unpacker.driver) / 2
+            client = self._client.with_lease(lease.id)
+            async for layer in unpacker.unpack_upload(client, diff_ids, descriptors, part.id, max_bytes):
+                matched.add(layer.digest)
+        except SwarmError as error:
+            _log.info("upload_not_unpacked", image=part.id, reason=error.message)
+        return matched
+
+    async def release(self, min_age_s: float) -> None:
+        """Delete the old leases. containerd frees the snapshots of an expired lease only during other work."""
+        for lease in await self._client.leases.list(f'labels."{_LEASE_LABEL}"'):
+            if self._clock.now() - lease.created_at_s >= min_age_s:
+                await self._client.leases.delete(lease.id)
