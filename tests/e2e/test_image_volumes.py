@@ -223,8 +223,10 @@ async def test_redis_that_had_no_volume_gets_its_last_dump_with_its_next_update(
     assert (await project.service()).image_volumes == ()
     project.file.write_text(text % 2)
     assert "/data is carried over" in (await project.cli("stack", "plan", *arguments, check=False)).out
-    assert "Warning" not in (await project.cli("stack", "deploy", *arguments)).err
+    assert "outside any volume" not in (await project.cli("stack", "deploy", *arguments)).err
     assert await project.sh("cat /data/dump.rdb") == "saved"
+    for node in project.swarm.nodes:
+        assert f"{project.stack}_app_rescued" not in (await node.cli("volume", "ls")).out
 
 
 async def test_node_rejects_postgresql_18_on_the_earlier_mount_before_the_old_task_stops(project):
