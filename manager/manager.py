@@ -63,6 +63,7 @@ from swarmpy.manager.certificates.loop import CertificateLoop
 from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.channels import ChannelCache
 from swarmpy.manager.compaction import LogCompactor
+from swarmpy.manager.deploys.adoption_loop import AdoptionMonitor
 from swarmpy.manager.deploys.loop import DeployTracker
 from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.deploys.probes import send_to_task
@@ -414,6 +415,9 @@ class Manager:
                 AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
                 AuxiliaryLoop.DEPLOYS: lambda: DeployTracker(
                     store, clock, DeployWriter(self._api_store, clock, random_bytes), send_to_task
+                ),
+                AuxiliaryLoop.ADOPTIONS: lambda: AdoptionMonitor(
+                    store, clock, partial(open_node_client, self._settings.state_dir), dispatcher.claims.reported_copy
                 ),
                 AuxiliaryLoop.ENFORCER: lambda: ConstraintEnforcer(store, dispatcher.reconnects.throttle),
                 AuxiliaryLoop.REAPER: lambda: TaskReaper(store),

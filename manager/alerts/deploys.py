@@ -1,10 +1,10 @@
-"""The issue of a service that a failed deploy could not return to its earlier version. Pure."""
+"""The issues that deploys leave behind: a service that could not be rolled back, and an unfinished adoption. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
+from swarmpy.manager.store.tables import ADOPTION_ATTEMPTS, ADOPTIONS, NODES, SERVICES, STACK_DEPLOYS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploy_run import DeployEventKind
 from swarmpy.model.deploys import StackDeploy
@@ -31,3 +31,26 @@ def deploy_issues(view: StoreView) -> Iterator[ClusterIssue]:
                     since=deploy.updated_at,
                     condition=Condition.ROLLBACK_FAILED.value,
                 )
+
+
+def adoption_issues(view: StoreView) -> Iterator[ClusterIssue]:
+    """Yield an issue for each adoption that may have left its site down, with the way forward and the way back."""
+    for attempt in view.all(ADOPTION_ATTEMPTS):
+        adoption, stack = view.get(ADOPTIONS, attempt.id), attempt.id
+        if not attempt.problem or adoption is None or (node := view.get(NODES, adoption.node_id)) is None:
+            continue
+        removal = f"`swarmpy stack rm {stack}`, and then " if view.find(SERVICES, "stack", stack) else ""
+        yield ClusterIssue(
+            key=issue_key(Condition.ADOPTION_UNFINISHED, stack),
+            severity=Severity.CRITICAL.value,
+            kind="node",
+            object_id=node.id,
+            name=node.name,
+            summary=f"the adoption of the Compose project {adoption.project} on node {node.name} has not finished",
+            cause=attempt.problem,
+            fix=(
+                f"to finish it, run `swarmpy stack deploy --adopt {stack}` with the project's files; or, to return to "
+                f"Compose and its data from before, run {removal}`{adoption.start_command}` on {node.name}"
+            ),
+            condition=Condition.ADOPTION_UNFINISHED.value,
+        )

@@ -15,6 +15,7 @@ from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 class AuxiliaryLoop(enum.Enum):
     """A loop without which tasks are still scheduled. The value is the effect of its failure on users."""
 
+    ADOPTIONS = "a Compose project stays stopped, unreported, if the command that adopts it has gone"
     ALERT_DELIVERY = "alerts are not sent"
     ALERTS = "other issues may be missing, and cause no alerts"
     AUTOSCALER = "replica counts do not change, and idle services do not start for their clients"

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts import advice, programs, shortages
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
-from swarmpy.manager.alerts.deploys import deploy_issues
+from swarmpy.manager.alerts.deploys import adoption_issues, deploy_issues
 from swarmpy.manager.alerts.dns_zones import zone_issues
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.mesh import mesh_issues
@@ -154,7 +154,7 @@ def find_issues(
         waits += (own_waits := waits_of(view, service, now) if down else [])
         _record(findings, "service", service, _check_tasks(view, service, down, own_waits, now))
     _record_unsaved_files(findings, view, reports)
-    findings.issues += network_issues(view, waits)
+    findings.issues += (*network_issues(view, waits), *adoption_issues(view))
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
     findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
     _record_clocks(findings, view, clock_offsets)

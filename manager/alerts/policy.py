@@ -22,6 +22,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.REPEATED_CRASHES: 0.0,
     Condition.REPEATED_OOM_KILLS: 0.0,
     Condition.UPDATE_FAILED: 0.0,
+    Condition.ADOPTION_UNFINISHED: 0.0,
     Condition.UPDATE_WAITING: 0.0,
     Condition.MEMBER_AWAITED: 120.0,
     Condition.DATA_LEFT_BEHIND: 0.0,

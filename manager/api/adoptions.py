@@ -18,6 +18,7 @@ from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.deploys.adoptions import attempt_of, set_phase
 from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ADOPTIONS, NODES, SERVICE_VERSIONS, TASKS
@@ -26,7 +27,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model.access import Role
-from swarmpy.model.adoption import TRANSFER_ID, Adoption, DockerObject, NodeSurvey, Survey, SurveyQuery
+from swarmpy.model.adoption import TRANSFER_ID, Adoption, AttemptPhase, DockerObject, NodeSurvey, Survey, SurveyQuery
 from swarmpy.model.host_paths import MAX_PATHS
 from swarmpy.model.node import Capability
 from swarmpy.model.spec import STACK_LABEL
@@ -74,16 +75,17 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
         def change(tx: Transaction) -> None:
             stored = tx.get(ADOPTIONS, adoption.id)
             if (stored.version if stored else 0) != adoption.version:
-                message = f"another command is adopting stack {adoption.id}: wait for it to end"
+                message = f"the adoption of stack {adoption.id} was given up, or another command runs it: try again"
                 raise SwarmError(Code.OUT_OF_SEQUENCE, message)
             if stored is not None and stored.copied_at:
                 transitions.give_up_volumes(tx, stored.volumes)
             if not request.remove:
-                (tx.update if stored else tx.create)(ADOPTIONS, adoption)
+                (tx.update if stored else tx.create)(ADOPTIONS, _with_stopped_containers(tx, adoption, stored))
                 if adoption.copied_at:
                     transitions.take_over(tx, adoption, find_node(tx, adoption.node_id), self._copies(adoption))
             elif stored is not None:
                 tx.delete(ADOPTIONS, adoption.id)
+            set_phase(tx, adoption.id, AttemptPhase.ENDED if request.remove else AttemptPhase.STARTED)
 
         await self._store.update(change, request_id=checked_request_id(request))
         return pack(self._view().get(ADOPTIONS, adoption.id))
@@ -123,6 +125,17 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
                 if node.state is NodeState.READY and _NEEDED.issubset(node.description.capabilities):
                     group.create_task(survey_node(node.id))
         return pack(survey)
+
+
+def _with_stopped_containers(view: StoreView, adoption: Adoption, stored: Adoption | None) -> Adoption:
+    """Return an adoption that remembers how the containers ran before an unfinished attempt stopped them.
+
+    The client does that for an attempt that has copied nothing. It cannot tell whether a later one has finished.
+    """
+    if stored is None or not stored.copied_at or attempt_of(view, adoption.id).phase is AttemptPhase.ENDED:
+        return adoption
+    before = {container.id: container for container in stored.containers if container.was_running}
+    return replace(adoption, containers=tuple(before.get(container.id, container) for container in adoption.containers))
 
 
 def _decode(data: bytes, kind: type[T]) -> T:
@@ -165,4 +178,4 @@ def _for_caller(view: StoreView, query: SurveyQuery, survey: NodeSurvey) -> Node
 
     writers = {path: tuple(filter(None, map(named, containers))) for path, containers in survey.writers.items()}
     projects = {name: summary for name, summary in survey.projects.items() if is_admin or name in query.projects}
-    return replace(survey, writers=writers, projects=projects)
+    return replace(survey, writers=writers, projects=projects, busy=survey.busy.intersection(projects))

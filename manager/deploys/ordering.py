@@ -22,6 +22,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.stacks import stack_of
+from swarmpy.manager.deploys.adoptions import check_not_given_up, record_commit
 from swarmpy.manager.deploys.regressions import awaits_test
 from swarmpy.manager.deploys.results import find_service, finished, with_result
 from swarmpy.manager.deploys.steps import DeployState, undoing, with_run
@@ -142,6 +143,8 @@ def track_deploys(clock: Clock, tx: Transaction, caller: Principal, changes: Seq
             _record_rollback(tx, caller, change.before, change.after, now_s)
         elif change.table is SERVICES and change.before is not None:
             _record_removal(tx, change.before, now_s)
+        elif change.table is STACK_DEPLOYS and change.after is not None and change.after.is_active:
+            record_commit(tx, change.after.stack)
     removed = (one.before for one in changes if one.table in _STACK_TABLES and one.before and one.after is None)
     for stack in dict.fromkeys(map(stack_of, removed)):
         if is_stack_empty(tx, stack):
@@ -154,7 +157,11 @@ def is_stack_empty(view: StoreView, stack: str) -> bool:
 
 
 def check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collection[str]) -> None:
-    """Raise OUT_OF_SEQUENCE if a deploy that started later has a service in common, or deploys any `changed_data`."""
+    """Raise OUT_OF_SEQUENCE if a deploy that started later has a service in common, or deploys any `changed_data`.
+
+    An adoption that the leader has given up is refused in the same way.
+    """
+    check_not_given_up(view, deploy)
     later = [one for one in stack_deploys(view, deploy.stack) if one.ticket > deploy.ticket]
     for other in later:
         # If all of a full history is later, the deploy that overlaps may have left it.

@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from swarmpy.model import features
 from swarmpy.model.access import Role, Token, TokenUse, User
-from swarmpy.model.adoption import Adoption
+from swarmpy.model.adoption import Adoption, AdoptionAttempt
 from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.audit import AuditLogHead, AuditRecord
@@ -349,4 +349,13 @@ STAGED_SERVICES: Final[Table[StagedService]] = Table(
 ADOPTIONS: Final[Table[Adoption]] = Table(34, "adoptions", "adoption", Adoption, Scope.ADMIN, features.ADOPTIONS)
 NODE_SILENCES: Final[Table[NodeSilences]] = Table(
     35, "node_silences", "record of silent nodes", NodeSilences, Scope.ADMIN, features.NODE_ABSENCES
+)
+ADOPTION_ATTEMPTS: Final[Table[AdoptionAttempt]] = Table(
+    36,
+    "adoption_attempts",
+    "adoption attempt",
+    AdoptionAttempt,
+    Scope.ADMIN,
+    features.ADOPTION_ATTEMPTS,
+    is_derived=True,
 )

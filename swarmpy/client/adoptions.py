@@ -86,6 +86,6 @@ class NodeAdoptions:
             _TIMEOUT_S,
         )
 
-    async def hand_back(self, adoption: model.Adoption) -> list[str]:
-        kept: list[str] = unpack(await self._call(self._stub.HandBack, pack(adoption), _SLOW_TIMEOUT_S), list[str])
+    async def hand_back(self, adoption: model.Adoption, timeout_s: float = _SLOW_TIMEOUT_S) -> list[str]:
+        kept: list[str] = unpack(await self._call(self._stub.HandBack, pack(adoption), timeout_s), list[str])
         return kept

@@ -1,5 +1,7 @@
 """The adoption of a Compose project: what nodes observe of Docker, and what the swarm stores."""
 
+import enum
+import shlex
 from typing import Final
 
 from swarmpy.model.base import Model
@@ -10,6 +12,9 @@ TRANSFER_ID: Final = "compose"
 MAX_VOLUMES: Final = 50
 MAX_REPLICA_VOLUMES: Final = 100
 """The maximum number of volume claims of an adoption, which are stored in one transaction."""
+SERVER_GUIDE: Final = '"Moving a whole server" in the manual'
+"""The page that messages name for docs/guide/whole-server.md."""
+GIVEN_UP_MESSAGE: Final = "the adoption made no progress for minutes, so the managers have given it up: run it again"
 
 
 class SurveyQuery(Model, frozen=True):
@@ -48,6 +53,8 @@ class NodeSurvey(Model, frozen=True):
         writers: by path, the containers that write to it.
         docker_volumes: by the name of a stack's volume, Docker's counterpart, if that has files.
         volumes, copies: the queried volumes that the node has itself. `copies` has those that an adoption made.
+        has_docker: Docker has responded, so `projects` is complete. Release 0.6.0 does not set it.
+        busy: the projects that the node is inspecting, taking over or handing back.
     """
 
     writers: dict[str, tuple[DockerObject, ...]] = {}
@@ -55,6 +62,8 @@ class NodeSurvey(Model, frozen=True):
     projects: dict[str, ProjectSummary] = {}
     volumes: frozenset[str] = frozenset()
     copies: frozenset[str] = frozenset()
+    has_docker: bool = False
+    busy: frozenset[str] = frozenset()
 
 
 class Survey(Model, frozen=True):
@@ -157,6 +166,35 @@ class PathContents(Model, frozen=True):
     fingerprints: dict[str, int] | None = None
 
 
+class NetworkMember(Model, frozen=True):
+    """A container on Docker's networks. `project` is empty if Compose did not create it.
+
+    Attributes:
+        networks: the names of those on which it reaches other containers.
+        addresses: its own on those networks, and their gateways.
+        ports: the node's ports that it publishes.
+        directory, files: its project's directory and Compose files on the node.
+        is_on_host: it is a proxy on the host's network, which reaches its sites without joining their `networks`.
+    """
+
+    name: str
+    project: str = ""
+    image: str = ""
+    networks: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+    ports: tuple[int, ...] = ()
+    directory: str = ""
+    files: tuple[str, ...] = ()
+    is_on_host: bool = False
+
+
+class DockerNetwork(Model, frozen=True):
+    """A network of Docker. `project` is empty if Compose did not create it."""
+
+    project: str = ""
+    is_internal: bool = False
+
+
 class ComposeProject(Model, frozen=True):
     """The response to a `ProjectQuery`.
 
@@ -164,6 +202,8 @@ class ComposeProject(Model, frozen=True):
         images: by id, and by the names in the query.
         paths: the sources of writable bind mounts, and of any inside them.
         other_writers: by path, a container outside the project that mounts it for writing.
+        members: the project's containers, and all others that are running; None from a node of release 0.6.0.
+        networks: by name, those that end at the node. Containers on a LAN (macvlan) stay within each other's reach.
     """
 
     name: str
@@ -172,6 +212,8 @@ class ComposeProject(Model, frozen=True):
     images: dict[str, DockerImage] = {}
     paths: dict[str, PathContents] = {}
     other_writers: dict[str, str] = {}
+    members: tuple[NetworkMember, ...] | None = None
+    networks: dict[str, DockerNetwork] = {}
 
 
 class OldContainer(Model, frozen=True):
@@ -242,6 +284,39 @@ class Adoption(Model, frozen=True):
     images: dict[str, AdoptedImage] = {}
     replicas: tuple[AdoptedReplica, ...] = ()
     copied_at: float = 0.0
+
+    @property
+    def start_command(self) -> str:
+        """The command that starts the old project again on its node."""
+        containers = sorted(self.containers, key=lambda container: container.rank)
+        names = [container.name for container in containers if container.was_running]
+        return shlex.join(["docker", "start", *names]) if names else "docker compose up -d"
+
+
+class AttemptPhase(enum.IntEnum):
+    """What the leader does about an adoption whose client has gone."""
+
+    ENDED = 0  # nothing: one of the two sites has run since
+    STARTED = 1  # it starts the Compose project again
+    KEPT = 2  # it only reports the adoption, since the copies may have the newest data
+    RETURNING = 3  # it is starting the Compose project, and the copies are given up
+
+
+class AdoptionAttempt(Model, frozen=True):
+    """The managers' record of the latest attempt to adopt the stack `id`.
+
+    It is apart from `Adoption`, since a change of that row makes the next write of a running client fail.
+
+    Attributes:
+        problem: why the site may be down. It is the cause of an issue.
+        given_up_at: the revision at which the leader last gave an attempt up. Deploys with earlier tickets are refused.
+    """
+
+    id: str
+    version: int = 0
+    phase: AttemptPhase = AttemptPhase.ENDED
+    problem: str = ""
+    given_up_at: int = 0
 
 
 class DataCopy(Model, frozen=True):

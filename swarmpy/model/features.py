@@ -280,6 +280,9 @@ PROXY_PROTOCOL: Final = 11
 FAST_UPLOADS: Final = 11
 """Minimum feature level for swarm images with zstd layers, and for uploading an image in parts."""
 
+ADOPTION_ATTEMPTS: Final = 11
+"""Minimum feature level for recording how far an adoption has come, so that the leader notices an abandoned one."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -36,6 +36,7 @@ class Condition(enum.StrEnum):
     PORT_CLOSED = "port_closed"
     UPDATE_FAILED = "update_failed"
     ROLLBACK_FAILED = "rollback_failed"
+    ADOPTION_UNFINISHED = "adoption_unfinished"
     UPDATE_WAITING = "update_waiting"
     MEMBER_AWAITED = "member_awaited"
     DATA_LEFT_BEHIND = "data_left_behind"

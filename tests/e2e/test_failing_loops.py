@@ -113,7 +113,7 @@ async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, m
         await until(all_fail, what="every auxiliary loop is reported")
         assert "hunter2" not in repr(await failing())
         shown = await command_line.run(("--state-dir", str(tmp_path), "swarm", "status"), os.environ)
-        assert "Failing loops:   alert delivery, alerts, autoscaler, " in shown.out
+        assert "Failing loops:   adoptions, alert delivery, alerts, autoscaler, " in shown.out
 
         bug.is_on = False
         await until(none_fails, what="the loops have recovered")

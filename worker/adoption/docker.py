@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any, Final
@@ -21,6 +21,7 @@ from swarmpy.model.unsaved_files import with_path
 from swarmpy.model.volume import ANONYMOUS, LOCAL
 from swarmpy.worker.adoption import host
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
+from swarmpy.worker.machine.dockerd import container_name
 
 if TYPE_CHECKING:
     from swarmpy.adoption.docker_engine import DockerEngine
@@ -31,6 +32,8 @@ _SEARCH_TIMEOUT_S: Final = 300.0
 _MAX_OWN_ENTRIES: Final = 200_000
 _DELETED: Final = 2
 _IDLE_STATES: Final = ("created", "exited", "dead")
+_OPEN_DRIVERS: Final = ("host", "null", "macvlan", "ipvlan")
+"""The drivers of networks that give a container no peer which a task could not reach too."""
 
 
 def _project_of(row: Any) -> str:
@@ -46,10 +49,6 @@ def _container_project(row: Any) -> str:
     return _project_of(row) if is_from_compose else ""
 
 
-def _name(row: Any) -> str:
-    return str(min(row.get("Names") or [row["Id"]], key=len)).lstrip("/")
-
-
 def _bound_directory(volume: Any) -> str:
     options = volume.get("Options") or {}
     is_bind = volume["Driver"] == LOCAL and not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
@@ -62,6 +61,10 @@ def _mounts(row: Any) -> Iterable[model.ComposeMount]:
             yield model.ComposeMount(
                 normalize_path(mount["Destination"]), mount["Source"], mount.get("Name", ""), not mount["RW"]
             )
+
+
+def _attachments(row: Any) -> dict[str, Any]:
+    return (row.get("NetworkSettings") or {}).get("Networks") or {}
 
 
 class DockerState:
@@ -111,7 +114,7 @@ class DockerState:
             if any(host.is_near(PurePosixPath(source), PurePosixPath(path)) for source in sources):
                 details = await self._engine.find(f"containers/{row['Id']}/json")
                 if details and (details["State"]["Running"] or _restart_policy(details) == "always"):
-                    writers.append((row["Id"], model.DockerObject(_name(row), _container_project(row))))
+                    writers.append((row["Id"], model.DockerObject(container_name(row), _container_project(row))))
         return writers
 
     def _directory(self, mount: model.ComposeMount) -> str:
@@ -143,7 +146,41 @@ class DockerState:
             for _, writer in await self.writers(path):
                 if writer.project != query.project:
                     others[path] = writer.name
-        return model.ComposeProject(query.project, tuple(containers), volumes, images, contents, others)
+        networks = {
+            row["Name"]: model.DockerNetwork(_project_of(row), bool(row.get("Internal")))
+            for row in await self._engine.get("networks")
+            if row["Driver"] not in _OPEN_DRIVERS
+        }
+        members = tuple(self.members(query.project))
+        return model.ComposeProject(
+            query.project, tuple(containers), volumes, images, contents, others, members, networks
+        )
+
+    def members(self, project: str) -> Iterator[model.NetworkMember]:
+        """Yield a project's containers, and all others that are running, with their places on the networks."""
+        rows = [
+            row for row in self._containers if row["State"] not in _IDLE_STATES or _container_project(row) == project
+        ]
+        by_mode = {f"container:{row['Id']}": row for row in rows}
+        labeled = [row for row in rows if any(key.startswith("traefik.") for key in row.get("Labels") or ())]
+        for row in rows:
+            labels, mode = row.get("Labels") or {}, (row.get("HostConfig") or {}).get("NetworkMode", "")
+            attachments = _attachments(by_mode.get(mode, row))
+            is_on_host = mode == "host" and "traefik" in row["Image"]
+            names = {name for site in labeled for name in _attachments(site)} if is_on_host else attachments
+            addresses = (entry.get(key) for entry in attachments.values() for key in ("IPAddress", "Gateway"))
+            files = labels.get(f"{_PROJECT}.config_files", "").split(",")
+            yield model.NetworkMember(
+                name=container_name(row),
+                project=_container_project(row),
+                image=row["Image"],
+                networks=tuple(sorted(names)),
+                addresses=tuple(filter(None, addresses)),
+                ports=tuple(entry["PublicPort"] for entry in row.get("Ports") or () if entry.get("PublicPort")),
+                directory=labels.get(f"{_PROJECT}.working_dir", ""),
+                files=tuple(filter(None, files)),
+                is_on_host=is_on_host,
+            )
 
     async def _container(self, container_id: str) -> model.ComposeContainer:
         row = await self._engine.get(f"containers/{container_id}/json")

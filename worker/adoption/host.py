@@ -22,7 +22,6 @@ from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 VOLUME_DIRECTORIES: Final = (Path("/var/lib/docker/volumes"), Path("/var/lib/containers/storage/volumes"))
 """Where Docker and Podman keep their volumes by default. They are read if no dockerd is running."""
 
-_DEFAULT_SOCKET: Final = "/run/docker.sock"
 _MAX_SEARCHED_ENTRIES: Final = 20_000
 _MAX_LISTED_FILES: Final = 50_000
 _MAX_DATABASES: Final = 20
@@ -41,22 +40,6 @@ class _Mount(NamedTuple):
     root: PurePosixPath
     point: PurePosixPath
     is_writable: bool
-
-
-def find_docker_socket() -> str:
-    """Return the socket of the dockerd that root runs on this host; empty if there is none.
-
-    Trying the default path instead would make systemd start a stopped dockerd, and with it the old containers.
-    """
-    for pid in proc.all_pids():
-        if proc.read(pid, "comm") != b"dockerd\n":
-            continue
-        with contextlib.suppress(*_PROCESS_GONE):
-            is_here = all(Path(f"/proc/{pid}/ns/{kind}").samefile(f"/proc/self/ns/{kind}") for kind in ("net", "pid"))
-            if is_here and Path(f"/proc/{pid}").stat().st_uid == 0:
-                given = re.search(rb"\0(?:-H|--host)[=\0]?unix://(/[^\0]+)", proc.read(pid, "cmdline"))
-                return os.fsdecode(given[1]) if given else _DEFAULT_SOCKET
-    return ""
 
 
 def has_files(directory: Path) -> bool:

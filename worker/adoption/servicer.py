@@ -11,6 +11,7 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 import structlog
+from msgspec.structs import replace
 
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
@@ -26,6 +27,7 @@ from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.adoption import host
 from swarmpy.worker.adoption.docker import DockerState
 from swarmpy.worker.adoption.takeover import ProjectTakeover
+from swarmpy.worker.machine import dockerd
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.programs import rsync_version
 from swarmpy.worker.volume.transfers import VolumeTransfers
@@ -61,7 +63,9 @@ class NodeAdoptionsServicer(adoptions_pb2_grpc.NodeAdoptionsServicer):
         query: model.SurveyQuery = unpack(request, model.SurveyQuery)
         with _file_errors():
             docker, mounting = await _ask_docker(query.paths)
-            return pack(await run_in_dedicated_thread(lambda: self._survey(query, docker, mounting), _SCAN_TIMEOUT_S))
+            survey = await run_in_dedicated_thread(lambda: self._survey(query, docker, mounting), _SCAN_TIMEOUT_S)
+        busy = frozenset(project for project, lock in self._locks.items() if lock.locked())
+        return pack(replace(survey, has_docker=docker is not None, busy=busy))
 
     def _survey(
         self,
@@ -156,7 +160,7 @@ async def _ask_docker(paths: Sequence[str]) -> tuple[DockerState | None, dict[st
     A dockerd without a socket, such as one that is starting or listens only on TCP, counts as stopped: /proc and the
     disk then show its containers and volumes. A dockerd that accepts a request and hangs is an error.
     """
-    if not (socket := await run_in_dedicated_thread(host.find_docker_socket, _SCAN_TIMEOUT_S)):
+    if not (socket := await run_in_dedicated_thread(dockerd.find_docker_socket, _SCAN_TIMEOUT_S)):
         return None, {}
     try:
         async with _connect(socket) as engine:
@@ -188,7 +192,7 @@ def _connect(socket: str) -> contextlib.AbstractAsyncContextManager[DockerEngine
 @contextlib.asynccontextmanager
 async def _docker() -> AsyncIterator[DockerEngine]:
     with _file_errors():
-        if not (socket := await run_in_dedicated_thread(host.find_docker_socket, _SCAN_TIMEOUT_S)):
+        if not (socket := await run_in_dedicated_thread(dockerd.find_docker_socket, _SCAN_TIMEOUT_S)):
             raise precondition("Docker is not running on the node: start it")
         async with _connect(socket) as engine:
             yield engine

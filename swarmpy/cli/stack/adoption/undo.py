@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shlex
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -58,7 +57,12 @@ class AdoptionUndo:
             may_be_copied: that command has tried to store `copied_at`.
         """
         client, node = self._client, self._node_name
-        if may_be_copied or start is Start.DEPLOY:
+        stored = await client.adoptions.get(record.id)
+        is_given_up = stored is not None and stored.version != record.version and not stored.copied_at
+        if stored is not None and is_given_up and not await list_stack_services(client, record.id):
+            # This command may have stopped the project after the managers had started it again.
+            record = await client.adoptions.store(stored)
+        elif may_be_copied or start is Start.DEPLOY:
             latest = max(await client.deploys.list(record.id), key=lambda deploy: deploy.number, default=None)
             if latest is not None and (latest.is_active or latest.result is DeployResult.SUCCEEDED):
                 return f"The Compose project stays stopped. To finish the adoption, run: {self._repeat}"
@@ -68,7 +72,7 @@ class AdoptionUndo:
                     f"The new tasks have been stopped. {served[0] if served else 'They'} may have accepted work, so "
                     "both copies of the data are kept, and NEITHER SITE IS RUNNING.\n"
                     f"To continue with the new data, fix the cause, and run: {self._repeat}\n"
-                    f"To return to the data from before the adoption, run on {node}: {_start_command(record)}"
+                    f"To return to the data from before the adoption, run on {node}: {record.start_command}"
                 )
             record = await client.adoptions.store(replace(record, copied_at=0.0))
         return await self._hand_back(record)
@@ -120,10 +124,3 @@ class AdoptionUndo:
     def _may_have_served(self, service: Service, last: Sequence[Task]) -> bool:
         own = [task for task in last if task.service_id == service.id]
         return self._seen is None or may_have_served(service.spec, [*self._seen[service.id], *own], own)
-
-
-def _start_command(adoption: model.Adoption) -> str:
-    """Return the command that starts the old project again on its node."""
-    containers = sorted(adoption.containers, key=lambda container: container.rank)
-    names = [container.name for container in containers if container.was_running]
-    return shlex.join(["docker", "start", *names]) if names else "docker compose up -d"
