@@ -16,6 +16,7 @@ from swarmpy.manager.policy.proxy_protocol import node_addresses, unknown_addres
 from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.model.adoption import SERVER_GUIDE
 from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.route import EdgeSpec, TlsMode
@@ -233,8 +234,9 @@ def route_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
             is_edge_port = port.transport is Transport.TCP and port.published in edge.ports
             if is_edge_port and any(all_routes(view)):
                 yield (
-                    f"service {other.name} publishes port {port.published}, which routes also need: publish another "
-                    f"port, or have an admin change {_port_flags(edge, port.published)} with `swarmpy swarm update`"
+                    f"service {other.name} publishes port {port.published}, which routes also need: remove it once its "
+                    f"sites have routes (see {SERVER_GUIDE}), publish another port, or have an admin change "
+                    f"{_port_flags(edge, port.published)} with `swarmpy swarm update`"
                 )
 
 

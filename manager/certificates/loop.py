@@ -46,6 +46,8 @@ from swarmpy.security.server_certificates import issue_internal, new_internal_ro
 from swarmpy.security.x509 import RootCaKeyPair, validity
 
 MAX_CONCURRENT_ORDERS: Final = 4
+PORT_POLL_S: Final = 1.0
+"""How soon a failed order is repeated once the old proxy has released the HTTP port. The site is down meanwhile."""
 BATCH_SIZE: Final = 20
 """The number of certificates that are issued or parsed without yielding, at about a millisecond each."""
 
@@ -93,7 +95,9 @@ class CertificateLoop:
         """Start or do what is due. Return the Unix time of the next work, or None if there can be none."""
         await self._start_requested_renewals()
         view, now = self._store.view(), self._clock.now()
-        needs, settings = HostCertificates(view).needed(), _settings_digest(view)
+        needs = HostCertificates(view).needed()
+        blocked = self._orders.nodes_without_port() if any(need.tls is TlsMode.ACME for need in needs.values()) else []
+        settings = _settings_digest(view, blocked)
         self._cancel_outdated_attempts(needs, settings)
         uses_dns = self._orders.dns.start_due_work(group, self._changed.set)
         if not needs and not view.all(CERTIFICATES) and not uses_dns:
@@ -107,7 +111,8 @@ class CertificateLoop:
         if any(need.tls is TlsMode.INTERNAL for need in needs.values()) and not _has_valid_root(view, now):
             await self._store.update(self._create_root)
         await self._store.update_each(local, lambda tx, host: self._issue_locally(tx, host, needs[host], settings))
-        return min((at for at in times.values() if at > now), default=math.inf)
+        awaits_port = blocked and any(row.failure for row in view.all(CERTIFICATES) if row.id in needs)
+        return min((now + PORT_POLL_S if awaits_port else math.inf, *(at for at in times.values() if at > now)))
 
     async def _start_requested_renewals(self) -> None:
         rows = self._store.view().all(CERTIFICATES)
@@ -188,9 +193,9 @@ def _has_valid_root(view: StoreView, now: float) -> bool:
     return root is not None and not is_from_the_future(root.cert_pem, now) and now < validity(root.cert_pem)[1]
 
 
-def _settings_digest(view: StoreView) -> str:
-    """Return a digest of the settings that a user may change to fix a failed order."""
+def _settings_digest(view: StoreView, blocked: Sequence[str]) -> str:
+    """Return a digest of what a user may change to fix a failed order. The `blocked` nodes lack the HTTP port."""
     settings = edge_settings(view)
     secrets = (find_secret(view, settings.acme_eab_secret), find_dns_secret(view))
     payloads = [secret and secret.payload for secret in secrets]
-    return hashlib.sha256(msgspec.msgpack.encode((settings, *payloads))).hexdigest()[:16]
+    return hashlib.sha256(msgspec.msgpack.encode((settings, *payloads, *blocked))).hexdigest()[:16]

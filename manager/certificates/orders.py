@@ -167,19 +167,23 @@ class AcmeOrders:
         try:
             return await order()
         except IssuanceError as error:
-            self._raise_for_closed_port(host, error)
+            self._raise_for_closed_port(error)
             raise
 
-    def _raise_for_closed_port(self, host: str, error: IssuanceError) -> None:
+    def nodes_without_port(self) -> list[str]:
+        """Return the names of the serving nodes that cannot open the HTTP port, on which a CA expects its challenge."""
+        port = edge_settings(self._store.view()).http_port
+        return sorted(node.name for node in self._edge.edge_nodes(0) if port in node.closed_ports)
+
+    def _raise_for_closed_port(self, error: IssuanceError) -> None:
         """Raise a more exact error if a node lacks the HTTP port.
 
         This is not checked before the order, because the program that has the port may pass the challenge on.
         """
         port = edge_settings(self._store.view()).http_port
-        names = sorted(node.name for node in self._edge.edge_nodes(0) if port in node.closed_ports)
-        if names and error.is_unreachable:
+        if (names := self.nodes_without_port()) and error.is_unreachable:
             problem = f"port {port} could not be opened on {', '.join(names[:5])}, and {error.problem}"
-            fix = f"stop the program that uses it (`ss -ltnp` there names it), then run `swarmpy route renew {host}`"
+            fix = "free that port, whose holder `swarmpy route ls` names; the order is then repeated at once"
             raise error.reworded(problem, fix) from error
 
     async def _run_order(

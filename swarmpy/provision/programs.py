@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from swarmpy.model.adoption import SERVER_GUIDE
 from swarmpy.model.host_programs import MIN_VERSIONS, haproxy_build_defect, is_supported
 
 _NEEDED_FOR: Final = {"containerd": "containers", "runc": "containers", "haproxy": "routes"}
@@ -50,12 +51,13 @@ def route_port_warnings(found: Mapping[str, str], http_port: int, https_port: in
     """Name the holders of the route ports. They are no obstacle, since a migration runs beside the old web server."""
     for port, flag in ((http_port, "--route-http-port"), (https_port, "--route-https-port")):
         if container := found.get(f"container_{port}"):
-            holder, fix = f"the Docker container {container}", f"run `docker stop {container}` there"
+            holder = f"the Docker container {container}"
+            fix = "leave it running, and move its sites in with `swarmpy stack deploy --adopt`"
         elif holder := found.get(f"listener_{port}", ""):
-            fix = "stop that program"
+            fix = "stop that program once its sites have routes"
         else:
             continue
         yield (
-            f"{holder} holds port {port}/tcp, which routes and their certificates need: {fix}, or choose another port "
-            f"with `swarmpy swarm update {flag}`"
+            f"{holder} holds port {port}/tcp, which routes and their certificates need: {fix} (see {SERVER_GUIDE}), or "
+            f"choose another port with `swarmpy swarm update {flag}`"
         )

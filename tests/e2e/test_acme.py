@@ -135,7 +135,32 @@ async def test_a_taken_http_port_is_named_by_the_deploy_and_by_the_certificates_
 
         async with await asyncio.start_server(lambda _, writer: writer.close(), node.address, http):
             deployed = await node.cli("stack", "deploy", "-c", str(tmp_path / "stack.yaml"), "s")
-            assert f"cannot listen on port {http}" in deployed.err
+            assert f"cannot listen on port {http}: address already in use by the program " in deployed.err
             issue = await until(find_issue, what="the order has failed")
         assert issue.cause.startswith(f"port {http} could not be opened on ")
-        assert "then run `swarmpy route renew shop.test`" in issue.fix
+        assert "the order is then repeated at once" in issue.fix
+
+
+async def test_routes_take_over_from_the_stacks_own_proxy(tmp_path):
+    http, https = free_port(), free_port()
+    spec = replace(SLOW_HEARTBEAT_SPEC, edge=EdgeSpec(http_port=http, https_port=https))
+    common = {"command": WHOAMI, "deploy": {"update_config": {"monitor": "1ms"}}}
+    proxy = common | {"ports": [f"{http}:{TARGET}"], "x-swarmpy": {"runtime": "process"}}
+    shop = common | {"x-swarmpy": {"runtime": "process", "routes": [f"shop.test:{TARGET}"]}}
+    async with Cluster(spec=spec) as cluster, run_pebble(tmp_path, cluster[0].address, http) as ca:
+        node, context = cluster.manager, await ca.client_context()
+        await use_ca(node, ca, tmp_path)
+
+        async def deploy(*flags, **services):
+            (tmp_path / "stack.yaml").write_text(json.dumps({"services": services}))
+            done = await node.cli("stack", "deploy", *flags, "-c", str(tmp_path / "stack.yaml"), "s", timeout_s=180)
+            return done.err
+
+        async def has_failed():
+            return any(route.certificates[0].problem for route in (await node.client.routes.list()).routes)
+
+        await deploy(proxy=proxy)
+        assert (await deploy(shop=shop)).count(f"port {http}: address already in use by service s_proxy;") == 1
+        await until(has_failed, what="the first order has failed")
+        assert "Warning" not in await deploy("--prune", shop=shop)
+        assert await served_certificate(node.address, https, "shop.test", context)

@@ -15,7 +15,7 @@ from swarmpy.api.v1 import edge_pb2
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import write_atomic
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.endpoints import WILDCARD_ADDRESS, EndpointsUpdate, PublishMode, Transport
 from swarmpy.model.stats_report import RouteSample, Traffic
 from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
@@ -33,7 +33,7 @@ from swarmpy.worker.edge.plan import (
     ready_ports,
     with_removed_routes,
 )
-from swarmpy.worker.edge.process import HaproxyProcess
+from swarmpy.worker.edge.process import HaproxyProcess, Publisher
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
@@ -305,12 +305,23 @@ class EdgeController:
         """Have HAProxy run on the right ports, or stop it if there are no routes. Return the problems."""
         before = self._process.configured
         try:
-            problems = await self._process.configure(state.settings if state.routes else None)
+            problems = await self._process.configure(state.settings if state.routes else None, self._publishers(state))
         except SwarmError as error:
             return [f"cannot start or stop HAProxy: {error.message}"]
         if self._process.configured != before:
             self._available_s, self._is_starting = self._clock.monotonic(), True
         return problems
+
+    def _publishers(self, state: EdgeState) -> list[Publisher]:
+        """Return the services that publish a port for routes on this node."""
+        publishers, ports, own_address = [], state.settings.ports, self._source().data_addr
+        for service in self._endpoints.services.values() if state.routes else ():
+            for port in (port for port in service.ports if port.published in ports and port.transport is Transport.TCP):
+                if port.mode is PublishMode.INGRESS:
+                    publishers.append(Publisher(service.name, port.published))
+                elif any(task.address == own_address for task in self._endpoints.backends(service.service_id)):
+                    publishers.append(Publisher(service.name, port.published, port.address in ("", WILDCARD_ADDRESS)))
+        return publishers
 
     def _set_status(self, revision: int, problems: tuple[str, ...]) -> None:
         for problem in set(problems) - set(self.status[1]):

@@ -10,7 +10,7 @@ import re
 import resource
 import socket
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,12 +24,14 @@ from swarmpy.errors import SwarmError
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import json_lines
 from swarmpy.linux.interface_addresses import lasting_addresses
+from swarmpy.model.adoption import SERVER_GUIDE
 from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.worker.edge import config
 from swarmpy.worker.edge.admission import ADMISSION_MAPS
 from swarmpy.worker.edge.config import Listener
 from swarmpy.worker.edge.maps import MAP_NAMES, has_loaded_routes
+from swarmpy.worker.edge.port_holders import PortHolders
 from swarmpy.worker.edge.runtime_api import RuntimeApi
 
 _NOBODY: Final = 65534
@@ -46,13 +48,24 @@ class ProcessSettings(NamedTuple):
     public_https_port: int = 0
 
 
+class Publisher(NamedTuple):
+    """A service that publishes a port for routes on this node.
+
+    It `is_diverting` in host mode: the kernel then forwards the connections to its task, even if HAProxy has the port.
+    """
+
+    service: str
+    port: int
+    is_diverting: bool = False
+
+
 def choose_listeners(
     addresses: Sequence[str],
     settings: EdgeSpec | ProxyProtocolSpec,
     current: Sequence[Listener],
     probe: Callable[[Listener], int],
-) -> tuple[list[Listener], dict[Listener, str]]:
-    """Return the listeners to use, and the problems with the others. If a new port is taken, the old one is kept.
+) -> tuple[list[Listener], dict[Listener, int]]:
+    """Return the listeners to use, and the error numbers of the others. If a new port is taken, the old one is kept.
 
     Args:
         current: the listeners that HAProxy has now.
@@ -60,25 +73,29 @@ def choose_listeners(
     """
     held = {(listener.address, listener.port) for listener in current}
     ports = {False: settings.http_port, True: settings.https_port}
-    flag_prefix = "--route" if isinstance(settings, EdgeSpec) else "--route-proxy-protocol"
     listeners, problems = [], {}
     for wanted in (Listener(address, port, tls) for tls, port in ports.items() for address in addresses):
         error = 0 if (wanted.address, wanted.port) in held else probe(wanted)
         if not error:
             listeners.append(wanted)
         elif error not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) or wanted.address != "::":  # IPv6 may be off
-            problems[wanted] = _describe_bind_error(wanted, error, flag_prefix)
+            problems[wanted] = error
             same = (old for old in current if (old.address, old.tls) == (wanted.address, wanted.tls))
             listeners += [old for old in same if old.port not in ports.values()]
     return listeners, problems
 
 
-def _describe_bind_error(listener: Listener, error: int, flag_prefix: str) -> str:
-    option = f"`swarmpy swarm update {flag_prefix}-{listener.scheme}-port`"
-    fixes = {errno.EADDRINUSE: "stop the program that uses it", errno.EACCES: "run swarmpyd as root"}
+def describe_bind_error(listener: Listener, error: int, flag_prefix: str, holder: str) -> str:
+    """Return the problem with a port. For one that is in use, it is the same on every address, and names `holder`."""
+    other = f"choose another port with `swarmpy swarm update {flag_prefix}-{listener.scheme}-port`"
+    if error == errno.EADDRINUSE:
+        return (
+            f"cannot listen on port {listener.port}: address already in use by {holder}; remove that once its sites "
+            f"have routes (see {SERVER_GUIDE}), or {other}"
+        )
+    fix = "run swarmpyd as root" if error == errno.EACCES else "check the addresses of the node"
     return (
-        f"cannot listen on port {listener.port} of {listener.address}: {os.strerror(error).lower()}; "
-        f"{fixes.get(error, 'check the addresses of the node')}, or choose another port with {option}"
+        f"cannot listen on port {listener.port} of {listener.address}: {os.strerror(error).lower()}; {fix}, or {other}"
     )
 
 
@@ -125,6 +142,7 @@ class HaproxyProcess:
         self._listeners = self._read_listeners()
         self._configured: ProcessSettings | None = None  # what swarmpyd is known to run
         self._has_old_rules = False
+        self._holders = PortHolders()
         self.closed_ports: list[int] = []  # those that the last `configure` could not open
         self.admin_socket = self._directory / config.ADMIN_SOCKET
         self.auth_socket = self._directory / config.JAIL_DIRECTORY / config.AUTH_SOCKET
@@ -157,7 +175,7 @@ class HaproxyProcess:
         make_directory(self.auth_socket.parent)
         self.auth_socket.parent.chmod(0o711)
 
-    async def configure(self, settings: EdgeSpec | None) -> list[str]:
+    async def configure(self, settings: EdgeSpec | None, publishers: Sequence[Publisher] = ()) -> list[str]:
         """Have HAProxy run on the ports in `settings`, or stop it if that is None. Return the problems with ports.
 
         A change of the ports or of the limit on headers restarts HAProxy, which then has no routes.
@@ -166,7 +184,7 @@ class HaproxyProcess:
             SwarmError: the files cannot be written, swarmpyd is not running, or HAProxy would not start again.
         """
         listeners: list[Listener] = []
-        problems: dict[Listener, str] = {}
+        problems: dict[Listener, int] = {}
         public_https_port = 0
         if settings is not None and (settings.proxy_protocol.sources or not self._proxy_protocol):
             # While the node was stopped, another program may have taken a port, and HAProxy would never start.
@@ -175,6 +193,8 @@ class HaproxyProcess:
             ports = settings.proxy_protocol if self._proxy_protocol else settings
             listeners, problems = choose_listeners(self._addresses, ports, current, probe_listener)
             public_https_port = settings.https_port if self._proxy_protocol else 0
+            diverted = {publisher.port for publisher in publishers if publisher.is_diverting}
+            problems |= {listener: errno.EADDRINUSE for listener in listeners if listener.port in diverted}
         self.closed_ports = sorted({listener.port for listener in problems})
         wanted = ProcessSettings(listeners, settings is not None and settings.has_large_headers, public_https_port)
         if wanted != self._configured or (self._has_old_rules and await self._has_lost_routes()):
@@ -185,7 +205,15 @@ class HaproxyProcess:
             self._listeners = listeners
             await self._sync()
             self._configured, self._has_old_rules = wanted, keeps_config
-        return list(problems.values())
+        return await self._describe_problems(problems, publishers)
+
+    async def _describe_problems(self, problems: Mapping[Listener, int], publishers: Sequence[Publisher]) -> list[str]:
+        services, messages = {publisher.port: f"service {publisher.service}" for publisher in publishers}, []
+        flag_prefix = "--route-proxy-protocol" if self._proxy_protocol else "--route"
+        for listener, error in problems.items():
+            holder = services.get(listener.port) or await self._holders.describe(listener.port)
+            messages.append(describe_bind_error(listener, error, flag_prefix, holder))
+        return list(dict.fromkeys(messages))
 
     async def _check_restart(self, wanted: ProcessSettings) -> None:
         """Raise if these settings would stop a running HAProxy whose program is missing or broken."""

@@ -6,12 +6,13 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.route.checks import known_problems
-from swarmpy.client import TaskFilter
+from swarmpy.client import ServiceFilter, TaskFilter
 from swarmpy.client.contexts import RemoteContext
 from swarmpy.clock import SystemClock
-from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import PublishMode
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.node import client_addresses
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import NodeState
 from swarmpy.model.urls import port_url, route_url
 
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 
 ROUTES_TIMEOUT_S: Final = 15.0
 """How long a command waits for new routes and their certificates. Most orders take a few seconds."""
+SWITCH_TIMEOUT_S: Final = 90.0
+"""How long routes get to take over from a stack's own proxy, which must stop before their certificates are ordered."""
 _POLL_INTERVAL_S: Final = 0.25
 
 
@@ -61,6 +64,39 @@ async def route_warnings(session: Session, client: Client, services: Sequence[Se
         if failed or not pending or clock.monotonic() >= deadline_s:
             return [f"Warning: {problem}" for problem in (*failed, *pending)]
         await clock.sleep(_POLL_INTERVAL_S)
+
+
+async def await_released_ports(session: Session, client: Client, stack: str, before: Sequence[Service]) -> None:
+    """If a deploy has taken a port for routes from the stack's own proxy, wait until the stack's routes serve instead.
+
+    Args:
+        before: the stack's services before the deploy.
+
+    Raises:
+        SwarmError: UNAVAILABLE if they do not serve in time. Unlike a new route's failure, that takes a site down.
+    """
+    if not _tcp_ports(before):
+        return
+    after = [listed.service for listed in await client.services.list(ServiceFilter(labels={STACK_LABEL: stack}))]
+    service_ids = {service.id for service in after if service.spec.routes}
+    if not service_ids or not (released := _tcp_ports(before) - _tcp_ports(after)):
+        return
+    clock = session.clock or SystemClock()
+    deadline_s = clock.monotonic() + SWITCH_TIMEOUT_S
+    while True:
+        listing = await client.routes.list()
+        failed, pending = known_problems(listing, service_ids)
+        if released.isdisjoint((listing.settings.http_port, listing.settings.https_port)) or not (failed or pending):
+            return
+        if clock.monotonic() >= deadline_s:
+            heading = "the stack is deployed, and has released the ports for routes, but its routes do not serve:"
+            raise SwarmError(Code.UNAVAILABLE, "\n  ".join((heading, *failed, *pending)), retryable=False)
+        await clock.sleep(_POLL_INTERVAL_S)
+
+
+def _tcp_ports(services: Sequence[Service]) -> set[int]:
+    ports = (port for service in services for port in service.spec.endpoint.ports)
+    return {port.published for port in ports if port.published and port.transport is Transport.TCP}
 
 
 def _swarm_hosts(session: Session, addresses: Sequence[str]) -> Iterator[str]:

@@ -88,11 +88,11 @@ def foreign_addresses(resolved: Sequence[str], listing: RouteListing) -> list[st
 def known_problems(listing: RouteListing, service_ids: Collection[str]) -> tuple[list[str], list[str]]:
     """Return what the managers know against the routes of some services: what has failed, and what is in progress."""
     failed = [f"{check.text}: {check.fix}" for check in _check_any_node(listing)]
-    pending = []
-    for node in listing.nodes:
-        failed += (f"routes on node {node.name}: {problem}" for problem in node.problems)
-        if node.is_connected and not node.is_current and not node.problems:
-            pending.append(f"node {node.name} has not applied the latest routes yet")
+    for problem in dict.fromkeys(problem for node in listing.nodes for problem in node.problems):
+        names = [node.name for node in listing.nodes if problem in node.problems]
+        failed.append(f"routes on {'nodes' if names[1:] else 'node'} {', '.join(names)}: {problem}")
+    behind = (node for node in listing.nodes if node.is_connected and not node.is_current and not node.problems)
+    pending = [f"node {node.name} has not applied the latest routes yet" for node in behind]
     routes = (route for route in listing.routes if route.service_id in service_ids)
     for host, certificate in {one.host: one for route in routes for one in route.certificates}.items():
         if certificate.problem:
@@ -133,7 +133,7 @@ def check_route(
     is_proxied = bool(foreign_addresses(probes.addresses, listing))
     for result in probes.urls:
         fault = _proxy_fault(result, routes[0], has_certificate=has_certificate) if is_proxied else None
-        yield fault or _check_url(result, routes[0])
+        yield fault or _check_responder(result, listing, probes) or _check_url(result, routes[0])
 
 
 def clock_problem(listing: RouteListing, now: float) -> str:
@@ -260,6 +260,16 @@ def _proxy_fault(result: UrlResult, route: RouteStatus, *, has_certificate: bool
     else:
         return None
     return Check(Outcome.FAILED, "URL", text, fix)
+
+
+def _check_responder(result: UrlResult, listing: RouteListing, probes: Probes) -> Check | None:
+    """Return a warning if a response may have come from whatever has the route's port on a node."""
+    port = listing.settings.https_port if result.url.startswith("https:") else listing.settings.http_port
+    reached = [node for node in listing.nodes if probed_address(node, probes.addresses) in probes.addresses]
+    if not result.status or not any(port in node.closed_ports for node in reached or listing.nodes):
+        return None
+    text = f"{result.url} responds with {result.status}, but from the holder of port {port}, and not from this route"
+    return Check(Outcome.WARNING, "URL", text)
 
 
 def _check_url(result: UrlResult, route: RouteStatus) -> Check:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from swarmpy.cli.rollout.urls import await_released_ports
 from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.behavior import StackBehavior, print_behaviors
 from swarmpy.cli.stack.checks import check_stack
@@ -63,6 +64,9 @@ class DeployCommand:
             if not request.detach:
                 if not request.quiet:
                     print_behaviors(session, request.name, await self._behavior.corrections())
+                if not any(progress.awaits for progress in outcome.results):
+                    self._board.activity = "checking the routes"
+                    await await_released_ports(session, client, request.name, self._existing)
                 summary, warnings = await conclude(self._board, client, request.name, outcome, request.images.directory)
                 await self._databases.look_after()
         except SwarmError:

@@ -44,13 +44,14 @@ class Rig:
         self.store, self.clock = store, FakeClock(1.8e9)
         self.root = new_internal_root("ca", self.clock.now())
         self.applied, self.placed, self.failures, self.logins = [True], [], [], 0
+        self.closed_ports = ()
         self.replaced, self.progress, self.window, self.window_checks = [], None, None, 0
 
     def edge_revision(self):
         return 1
 
     def edge_nodes(self, revision):
-        return [EdgeNodeStatus(node_id="n", name="n", is_current=one) for one in self.applied]
+        return [EdgeNodeStatus("n", "n", is_current=one, closed_ports=self.closed_ports) for one in self.applied]
 
     def log_in(self, account_url):
         self.logins += 1
@@ -371,3 +372,14 @@ async def test_routes_without_a_serving_node_are_an_issue(rig):
         rig.store, NODES, Node(id="n", state=NodeState.READY, description=NodeDescription(capabilities=("edge",)))
     )
     assert not rig.issues("routes_unserved")
+
+
+async def test_a_failed_order_is_repeated_as_soon_as_the_http_port_is_free(rig):
+    rig.closed_ports, rig.failures = (80,), [IssuanceError("the old proxy responded with 404", "", ends_order=True)]
+    async with rig.leading():
+        await rig.route(ROUTE)
+        await rig.clock.advance(30)
+        assert rig.status().state == "failed"
+        rig.closed_ports = ()
+        await rig.clock.advance(1)
+        assert rig.status().state == "valid"

@@ -7,8 +7,8 @@ import pytest
 from aiohttp import test_utils, web
 from msgspec.structs import replace
 
-from swarmpy.cli.rollout.urls import ROUTES_TIMEOUT_S, route_warnings
-from swarmpy.cli.route.checks import Outcome, Probes, UrlResult, check_route, find_routes
+from swarmpy.cli.rollout.urls import ROUTES_TIMEOUT_S, await_released_ports, route_warnings
+from swarmpy.cli.route.checks import Outcome, Probes, UrlResult, check_route, find_routes, known_problems
 from swarmpy.cli.route.group import _row
 from swarmpy.cli.route.probes import request_url
 from swarmpy.errors import SwarmError
@@ -16,7 +16,7 @@ from swarmpy.model.node import ManagerStatus, Node, client_addresses
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
 from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceSpec
 from tests.support.clock import FakeClock, settle
 from tests.support.ports import free_port
 
@@ -152,3 +152,37 @@ async def test_a_deploy_waits_briefly_for_its_own_certificates(later, expected):
         await settle()
         await clock.advance(ROUTES_TIMEOUT_S + 1)
     assert warnings.result() == [f"Warning: {text}" for text in expected]
+
+
+BLOCKED = replace(NODE, problems=("shop_proxy has the port",), closed_ports=(443,))
+
+
+def test_a_response_from_the_holder_of_the_port_is_not_ok():
+    node, url = findings(nodes=(BLOCKED,), **with_response(status=200))
+    assert (node[:11], "200, but from the holder of port 443" in url) == ("FAILED Node", True)
+    elsewhere = replace(BLOCKED, name="node2", addr="10.0.0.2")
+    assert len(findings(nodes=(NODE, elsewhere), **with_response(status=200))) == 1
+    failed, _ = known_problems(RouteListing((ROUTE,), (BLOCKED, elsewhere)), ())
+    assert failed == ["routes on nodes node1, node2: shop_proxy has the port"]
+
+
+@pytest.mark.parametrize(("port", "blocked_s", "waited_s"), [(443, 30, 30), (443, 1000, None), (8080, 1000, 0)])
+async def test_a_deploy_that_removes_its_proxy_succeeds_only_once_its_routes_serve(port, blocked_s, waited_s):
+    clock = FakeClock()
+    started_s = clock.monotonic()
+
+    async def list_routes():
+        return RouteListing((ROUTE,), (BLOCKED if clock.monotonic() < started_s + blocked_s else NODE,))
+
+    async def list_services(selection):
+        return [SimpleNamespace(service=Service(id="s1", spec=ServiceSpec(name="web", routes=(ROUTE.spec,))))]
+
+    client = SimpleNamespace(routes=SimpleNamespace(list=list_routes), services=SimpleNamespace(list=list_services))
+    proxy = Service(id="p", spec=ServiceSpec(name="proxy", endpoint=EndpointSpec(ports=(PortSpec(80, port),))))
+    waiting = await_released_ports(SimpleNamespace(clock=clock), client, "shop", [proxy])
+    if waited_s is None:
+        with pytest.raises(SwarmError, match="its routes do not serve:\n  routes on node node1: shop_proxy"):
+            await clock.run_until_complete(waiting)
+    else:
+        await clock.run_until_complete(waiting)
+        assert clock.monotonic() - started_s == waited_s

@@ -67,6 +67,11 @@ def test_versions_and_route_ports(run, changes, problem, warning):
         assert [message[: len(start)] for message in messages] == ([start] if start else []), found
 
 
+def test_a_live_proxy_is_to_be_adopted_and_not_stopped():
+    (warning,) = programs.route_port_warnings({"container_80": "traefik"}, 80, 443)
+    assert ("--adopt" in warning, '"Moving a whole server"' in warning, "stop" in warning) == (True, True, False)
+
+
 @pytest.mark.parametrize(("offered", "is_added"), [("0.18.0-1", True), ("0.9.6-1", False), ("(none)", False)])
 def test_restic_is_installed_only_if_its_package_is_new_enough(run, offered, is_added):
     host = {"restic": None, "apt-cache": f"  Candidate: {offered}"}

@@ -12,7 +12,7 @@ from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.worker.edge.config import MAX_ROUTES, Listener
 from swarmpy.worker.edge.maps import build_table, hex_prefixes
 from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands, with_removed_routes
-from swarmpy.worker.edge.process import choose_listeners
+from swarmpy.worker.edge.process import choose_listeners, describe_bind_error
 from swarmpy.worker.edge.runtime_api import MAX_REQUEST_BYTES, ServerStats, format_command, join_commands
 from swarmpy.worker.edge.state import EdgeState, Route
 from swarmpy.worker.edge.traffic import route_counts_between, traffic_between
@@ -122,7 +122,7 @@ def test_missing_ipv6_is_no_problem_but_a_privileged_port_is():
 
     listeners, problems = choose_listeners(("0.0.0.0", "::"), EdgeSpec(https_port=8443), [], probe)
     assert listeners == [Listener("0.0.0.0", 8443, tls=True)]
-    (problem,) = problems.values()
+    (problem,) = (describe_bind_error(listener, error, "--route", "") for listener, error in problems.items())
     assert "run swarmpyd as root, or choose another port with `swarmpy swarm update --route-http-port`" in problem
 
 

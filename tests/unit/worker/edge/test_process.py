@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -9,8 +10,10 @@ from msgspec.structs import replace
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.route import EdgeSpec
-from swarmpy.worker.edge.process import HaproxyProcess
+from swarmpy.worker.edge.process import HaproxyProcess, Publisher
 from tests.support.ports import free_port
+
+OWN_NAME = Path("/proc/self/comm").read_text().strip()
 
 
 async def test_haproxy_is_stopped_even_if_no_file_can_be_written(tmp_path):
@@ -59,3 +62,22 @@ async def test_a_running_haproxy_is_not_restarted_into_a_missing_program(tmp_pat
         with pytest.raises(SwarmError, match="haproxy is missing"):
             await restarted.configure(replace(settings, http_port=free_port()))
     assert (tmp_path / "run" / config).read_text() == before
+
+
+async def test_the_holder_of_a_port_is_named_once(tmp_path):
+    async def sync():
+        pass
+
+    http, https = free_port(), free_port()
+    process, settings = (
+        HaproxyProcess(tmp_path, ["127.0.0.1", "127.0.0.2"], sync),
+        EdgeSpec(http_port=http, https_port=https),
+    )
+    with socket.create_server(("127.0.0.1", http)), socket.create_server(("127.0.0.2", http)):
+        (problem,) = await process.configure(settings)
+        assert f"in use by the program {OWN_NAME}; remove that once its sites have routes" in problem
+        (problem,) = await process.configure(settings, [Publisher("shop_proxy", http)])
+        assert "in use by service shop_proxy;" in problem
+    (problem,) = await process.configure(settings, [Publisher("shop_proxy", https, is_diverting=True)])
+    assert (process.closed_ports, "in use by service shop_proxy;" in problem) == ([https], True)
+    assert (await process.configure(settings), process.closed_ports) == ([], [])
