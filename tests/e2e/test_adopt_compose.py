@@ -101,9 +101,12 @@ async def test_a_project_is_guarded_handed_back_after_a_failure_and_adopted(tmp_
         assert "swarmpy stack deploy --adopt" in refusal
         assert "name one of blog with --from-project" in await run(f"{adopt} --from-project shop", 1)
 
-        assert "The Compose project blog runs as before" in await run(adopt, 1, FAIL="yes")
+        assert (peer := await docker("run -d --name peer --network blog_default box sleep 1000")).status == 0, peer
+        assert "cut it off from container peer on Docker's network blog_default" in await run(adopt, 1)
+        assert "Stack blog is ready to be adopted" in await run(f"{adopt} --prepare")
+        assert "The Compose project blog runs as before" in await run(f"{adopt} --ignore-networks", 1, FAIL="yes")
         await starts(2)
-        assert await old_state() == ["running", "always"]
+        assert ((await docker("rm -f peer")).status, await old_state()) == (0, ["running", "always"])
         assert "blog_" not in await run(list_volumes)
 
         await run(adopt)

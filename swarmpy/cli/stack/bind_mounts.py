@@ -13,7 +13,7 @@ from swarmpy.cli.stack.shared_volumes import with_labels
 from swarmpy.client import TaskFilter
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
-from swarmpy.model.shared_volumes import START_NODES_LABEL
+from swarmpy.model.shared_volumes import START_NODES_LABEL, listed_in
 from swarmpy.shipping.bind_mounts import (
     BindMount,
     Deployed,
@@ -62,8 +62,9 @@ async def resolve_bind_mounts(
         elif decision.warning:
             notes.warn(bind.node, bind.path, decision.warning)
         if decision.node_ids:
-            name = bind.service.spec.name
-            start_nodes[name] = decision.node_ids & start_nodes.get(name, decision.node_ids)
+            spec = bind.service.spec
+            node_ids = decision.node_ids & listed_in(spec, START_NODES_LABEL) or decision.node_ids  # an adoption's
+            start_nodes[spec.name] = node_ids & start_nodes.get(spec.name, node_ids)
     for warning in format_warnings(notes.warnings):
         session.warn(f"Warning: {warning}")
     builder = UploadBuilder(request.name, project, request.desired.services, found)

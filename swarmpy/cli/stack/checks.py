@@ -17,6 +17,7 @@ from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.stack.compose_defaults import reject_essential_keys
 from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.docker_addresses import USUAL_ADDRESSES, stale_address_warnings
 from swarmpy.stack.refusals import deploy_error
 from swarmpy.stack.warning_format import format_warnings
 
@@ -58,7 +59,11 @@ async def check_stack(
     await check_volumes(client, name, request.desired, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
     group_labels = await check_shared_volumes(session, client, cluster, after.services, existing, found)
-    await check_discovery(session, client, with_labels(after, group_labels).services, existing, found)
+    notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
+    if not existing and not request.take_over:  # an adoption's plan has compared the addresses that Docker really gave
+        notes += stale_address_warnings(request.desired, {}, USUAL_ADDRESSES, cluster.spec)
+    for note in notes:
+        session.warn(f"Note: {note}")
     if request.strict:
         found.make_strict()
     found.raise_if_any()

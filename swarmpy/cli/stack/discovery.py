@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.state import task_nodes
 from swarmpy.model import colocation
-from swarmpy.model.shared_volumes import GROUP_LABEL, can_run_on, sharing_services
+from swarmpy.model.mounts import is_single_replica
+from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL, can_run_on, listed_in, sharing_services
 from swarmpy.model.states import NodeRole
 from swarmpy.stack.discovery import discovering_proxies, is_marked_for_a_proxy, mounts_docker_socket, reads_services
 from swarmpy.stack.discovery_advice import discovery_problem
 
 if TYPE_CHECKING:
-    from swarmpy.cli.session import Session
     from swarmpy.client import Client
     from swarmpy.model.node import Node
     from swarmpy.model.service import Service
@@ -23,32 +23,33 @@ if TYPE_CHECKING:
 
 
 async def check_discovery(
-    session: Session,
     client: Client,
     services: Sequence[StackService],
     existing: Sequence[Service],
     found: StackDiagnostics,
-) -> None:
-    """Refuse a stack whose reverse proxy would not find its backends, or warn if that is uncertain.
+) -> list[str]:
+    """Refuse a stack whose reverse proxy would not find its backends, or warn if that is uncertain. Return any notes.
 
     Args:
         services: as the managers would store them.
     """
     own = {one.spec.name: one for one in services}
     if not any(mounts_docker_socket(one.spec) or is_marked_for_a_proxy(one.spec) for one in services):
-        return
+        return []
     nodes = colocation.available_nodes(await client.nodes.list())
     if len(nodes) < 2:
-        return
+        return []
     deployed = [listed.service for listed in await client.services.list()]
     names = {*own, *(one.name for one in existing)}
     specs = [*(one.spec for one in services), *(one.spec for one in deployed if one.name not in names)]
     proxies = list(discovering_proxies(specs))
-    explained = {proxy.observer.name for proxy in proxies if proxy.backends}
+    explained = {proxy.observer.name for proxy in proxies if proxy.backends or _advised_node(proxy.observer, nodes, {})}
     for proxy in proxies:
         involved = {proxy.observer.name, *(one.spec.name for one in proxy.backends)}
         placed = await task_nodes(client, [one for one in deployed if one.name in involved])
-        problem = discovery_problem(proxy, nodes, placed, _kept_with(proxy.observer, specs))
+        home = _advised_node(proxy.observer, nodes, placed)
+        beside = (spec.name for spec in specs if home and _advised_node(spec, nodes, placed) == home)
+        problem = discovery_problem(proxy, nodes, placed, {*_kept_with(proxy.observer, specs), *beside})
         if problem is None:
             continue
         backends = [own[one.spec.name] for one in problem.backends if one.spec.name in own]
@@ -61,12 +62,20 @@ async def check_discovery(
             found.error(blamed.node, f"services.{blamed.short}", problem.message)
         else:
             found.warn(blamed.node, f"services.{blamed.short}", f": {problem.message}")
-    for name in sorted(own.keys() - explained - {one.name for one in existing}):
-        if _sees_one_of_several_nodes(own[name].spec, nodes):
-            session.warn(
-                f"Note: {name} mounts Docker's socket, which shows only the containers on its own node; to run it on "
-                "every node, set `deploy: {mode: global}`"
-            )
+    return [
+        f"{name} mounts Docker's socket, which shows only the containers on its own node; to run it on every node, set "
+        "`deploy: {mode: global}`"
+        for name in sorted(own.keys() - explained - {service.name for service in existing})
+        if _sees_one_of_several_nodes(own[name].spec, nodes)
+    ]
+
+
+def _advised_node(spec: ServiceSpec, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]) -> str:
+    """Return the id of the node on which a single replica starts because of its adoption; empty if there is none."""
+    advised = listed_in(spec, START_NODES_LABEL)
+    suitable = [node.id for node in nodes if advised == {node.id} and can_run_on(spec, node)]
+    is_there = is_single_replica(spec) and advised.issuperset(placed.get(spec.name, ()))
+    return suitable[0] if suitable and is_there else ""
 
 
 def _kept_with(observer: ServiceSpec, specs: Sequence[ServiceSpec]) -> Collection[str]:

@@ -90,6 +90,8 @@ stack.add_command(stack_outdated)
 @click.option("--adopt", is_flag=True, help="Take over the Compose project on a node, with its data and images.")
 @click.option("--from-node", default="", metavar="NODE", help="With --adopt, the node, if several have the project.")
 @click.option("--from-project", default="", metavar="NAME", help="With --adopt, the project's name under Compose.")
+@click.option("--ignore-networks", is_flag=True, help="With --adopt, accept leaving the containers on shared networks.")
+@click.option("--prepare", is_flag=True, help="With --adopt, only check the stack and fetch its images; stop nothing.")
 @_allow_commands_option
 @click.option("--build", is_flag=True, help="Build the services' images on this machine, and upload them to the swarm.")
 @builder_option

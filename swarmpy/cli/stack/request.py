@@ -56,6 +56,8 @@ class DeployOptions:
     yes: bool = False
     start_empty: bool = False
     share_data: bool = False
+    prepare: bool = False
+    ignore_networks: bool = False
 
     def __post_init__(self) -> None:
         for flag, value in {"--builder": self.builder, "--no-cache": self.no_cache, "--pull": self.pull}.items():
@@ -65,6 +67,8 @@ class DeployOptions:
             raise usage_error("--prune concerns the whole stack, so it cannot be combined with the names of services")
         if (self.from_project or self.from_node) and not self.adopt:
             raise usage_error("--from-project and --from-node need --adopt")
+        if (self.prepare or self.ignore_networks) and not self.adopt:
+            raise usage_error("--prepare and --ignore-networks need --adopt")
         if self.adopt and (self.chosen or self.detach or self.start_empty or self.share_data):
             raise usage_error(
                 "--adopt takes over the whole project and waits for the result, so it cannot be combined with the "
@@ -96,6 +100,8 @@ class MovingIn:
     yes: bool = False
     start_empty: bool = False
     share_data: bool = False
+    prepare: bool = False
+    ignore_networks: bool = False
 
     def command(self, *flags: str) -> str:
         return shlex.join(["swarmpy", "stack", "deploy", *flags, *self.arguments])
@@ -203,6 +209,8 @@ def _moving_in(options: DeployOptions, loaded: LoadedStack) -> MovingIn:
         yes=options.yes,
         start_empty=options.start_empty,
         share_data=options.share_data,
+        prepare=options.prepare,
+        ignore_networks=options.ignore_networks,
     )
 
 

@@ -15,7 +15,8 @@ from swarmpy.cli.service.images import with_image
 from swarmpy.cli.stack.adoption import kept
 from swarmpy.cli.stack.adoption.guards import docker_names
 from swarmpy.cli.stack.adoption.images import ImageProvider
-from swarmpy.cli.stack.adoption.local_project import read_local_project
+from swarmpy.cli.stack.adoption.local_project import read_local_project, read_settings
+from swarmpy.cli.stack.adoption.peers import OVERRIDE, NetworkPeers
 from swarmpy.cli.stack.adoption.plan import AdoptionPlan, plan_adoption
 from swarmpy.cli.stack.adoption.start import (
     Start,
@@ -25,23 +26,27 @@ from swarmpy.cli.stack.adoption.start import (
     choose_start,
 )
 from swarmpy.cli.stack.adoption.undo import AdoptionUndo
+from swarmpy.cli.stack.checks import check_stack
 from swarmpy.cli.stack.deploy_choice import deploy_stack, run_deploy
-from swarmpy.cli.stack.shared_volumes import with_labels
+from swarmpy.cli.stack.discovery import check_discovery
 from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model import adoption as model
 from swarmpy.model import features
 from swarmpy.model.access import Role, is_granted
 from swarmpy.model.deploys import DeployResult
-from swarmpy.model.shared_volumes import START_NODES_LABEL
 from swarmpy.model.states import Availability, MountType
 from swarmpy.shipping.bind_mounts import bind_mounts
 from swarmpy.shipping.project_files import printable
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.docker_addresses import USUAL_ADDRESSES, stale_address_warnings
+from swarmpy.stack.files.load import working_directory
 
 if TYPE_CHECKING:
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.stack.request import DeployRequest
     from swarmpy.client import Client
+    from swarmpy.model.cluster import Cluster
     from swarmpy.model.node import Node
 
 _ROW: Final = "adoption"
@@ -51,6 +56,13 @@ def adopt_stack(board: StatusBoard, request: DeployRequest) -> int:
     """Plan an adoption, ask for confirmation, run it, and return the exit status. `board` must not be entered yet."""
     session, command = board.direct_session, _Adoption(board, request)
     start = session.run(command.prepare)
+    if request.moving_in.prepare:
+        if start is not Start.DONE:
+            session.echo(command.describe())
+            with board:
+                board.session.run(command.rehearse)
+        session.echo(f"Stack {request.name} is {'already' if start is Start.DONE else 'ready to be'} adopted.")
+        return 0
     if start is Start.DONE:
         session.warn(f"Note: stack {request.name} has been adopted, so this is an ordinary deploy")
         with board:
@@ -67,6 +79,7 @@ def adopt_stack(board: StatusBoard, request: DeployRequest) -> int:
 class _Adoption:
     """One run of `stack deploy --adopt`."""
 
+    _cluster: Cluster
     _node: Node
     _project: model.ComposeProject
     _plan: AdoptionPlan
@@ -74,7 +87,7 @@ class _Adoption:
 
     def __init__(self, board: StatusBoard, request: DeployRequest) -> None:
         self._board, self._session, self._request = board, board.session, request
-        self.repeat = request.moving_in.command("--adopt")
+        self.repeat = request.moving_in.command("--adopt", *([OVERRIDE] if request.moving_in.ignore_networks else ()))
         self._start = Start.COPY
         self._has_record = False  # this command has stored the record
         self._may_be_copied = False  # this command has tried to store `copied_at`
@@ -82,7 +95,7 @@ class _Adoption:
     async def prepare(self, client: Client) -> Start:
         """Choose the step to start at, and make the plan. This changes nothing."""
         request, options = self._request, self._request.moving_in
-        await _check_swarm(client)
+        self._cluster = await _check_swarm(client)
         stored = await client.adoptions.get(request.name)
         existing = await list_stack_services(client, request.name)
         volumes = dict.fromkeys(stored.volumes if stored else (), ())
@@ -136,9 +149,38 @@ class _Adoption:
         )
         if node.spec.availability is not Availability.ACTIVE:
             plan.errors.append(f"the node takes no tasks: run `swarmpy node update --availability active {node.name}`")
+        await self._check_addresses(client)
+        refusal = await self._check_peers(client)
         if plan.errors:
             heading = f"the Compose project {name} on node {node.name} cannot be adopted, so nothing was changed:"
-            raise precondition("\n  ".join((heading, *map(printable, dict.fromkeys(plan.errors)))))
+            refusal.insert(0, "\n  ".join((heading, *map(printable, dict.fromkeys(plan.errors)))))
+        if refusal:
+            raise precondition("\n".join(refusal))
+
+    async def _check_peers(self, client: Client) -> list[str]:
+        """Return the lines of a refusal, if the adoption would part containers that share a network of Docker's."""
+        request, options = self._request, self._request.moving_in
+        peers = NetworkPeers(self._project, [network.name for network in request.desired.networks])
+        if self._project.members is None:
+            self._plan.warnings.append("the node's release cannot tell which containers share the project's networks")
+        if not peers.direct or options.prepare:
+            return []
+        if options.ignore_networks:
+            self._plan.warnings.append(f"it is cut off from {peers.summary}, until that is adopted too")
+            return []
+        directory = kept.path_key(str(request.images.directory), working_directory(self._session.environ))
+        existing = {network.name for network in await client.networks.list()}
+        return list(map(printable, peers.refusal(options.command, directory, existing)))
+
+    async def _check_addresses(self, client: Client) -> None:
+        """Check what depends on where the containers are: the addresses that they trust, and a proxy's discovery."""
+        request, project, found = self._request, self._project, StackDiagnostics()
+        own = (member for member in project.members or () if member.project == project.name)
+        addresses = [address for member in own for address in member.addresses] or USUAL_ADDRESSES
+        files = await asyncio.to_thread(read_settings, request, self._session.environ)
+        self._plan.warnings += stale_address_warnings(request.desired, files, addresses, self._cluster.spec)
+        await check_discovery(client, kept.on_node(request.desired, self._node.id).services, (), found)
+        found.raise_if_any()
 
     def describe(self) -> str:
         record, plan = self._record, self._plan
@@ -155,6 +197,14 @@ class _Adoption:
         ]
         warnings = (f"Warning: {printable(warning)}" for warning in plan.warnings)
         return "\n".join((format_effects(heading, map(printable, steps)), *warnings))
+
+    async def rehearse(self, client: Client) -> None:
+        """Do all that precedes the takeover, so that the adoption itself is quick, and unlikely to be refused."""
+        if self._start is Start.COPY:
+            await self._provide_images(client)
+        request = await self._adopted_request(client)
+        request = await check_stack(self._session, client, self._cluster, request, request.resolver_factory(client))
+        await request.images.provide(client, self._cluster, request.desired)
 
     async def run(self, client: Client) -> None:
         if self._start is Start.COPY:
@@ -186,8 +236,7 @@ class _Adoption:
                 if last := (await client.services.check(adopted)).data_image:  # the data may have run a later image
                     images[service.short] = replace(images[service.short], image=last)
         desired = kept.with_images(dataclasses.replace(request.desired, services=services), images)
-        labels = {service.spec.name: {START_NODES_LABEL: record.node_id} for service in services}
-        return dataclasses.replace(request, desired=with_labels(desired, labels), take_over=self._take_over)
+        return dataclasses.replace(request, desired=kept.on_node(desired, record.node_id), take_over=self._take_over)
 
     async def _provide_images(self, client: Client) -> None:
         """Give the node the images that Docker has, and note them in the record."""
@@ -202,6 +251,9 @@ class _Adoption:
     async def _take_over(self, client: Client) -> None:
         """Stop the project and copy its data. The deploy calls this after its checks, and before its first change."""
         if self._start is Start.DEPLOY:
+            # The deploy has its ticket now, so the managers refuse it if they give the copies up after this check.
+            if await client.adoptions.get(self._record.id) != self._record:
+                raise SwarmError(Code.OUT_OF_SEQUENCE, model.GIVEN_UP_MESSAGE)
             return
         self._record = await client.adoptions.store(self._record)
         self._has_record = True
@@ -221,7 +273,7 @@ class _Adoption:
         self._board.set(_ROW, "Compose", step[0].lower() + step[1:])
 
 
-async def _check_swarm(client: Client) -> None:
+async def _check_swarm(client: Client) -> Cluster:
     if not client.has_node and not is_granted((await client.users.whoami()).grants, Role.ADMIN, ""):
         raise SwarmError(Code.PERMISSION_DENIED, "--adopt stops containers outside the swarm: ask an admin to run it")
     cluster = (await client.cluster.get()).cluster
@@ -229,3 +281,4 @@ async def _check_swarm(client: Client) -> None:
         raise precondition("--adopt needs an upgrade of all managers, which is finalized: see `swarmpy swarm upgrade`")
     if not cluster.spec.has_safe_defaults:
         raise precondition("--adopt needs the safe defaults: run `swarmpy swarm update --defaults safe`")
+    return cluster

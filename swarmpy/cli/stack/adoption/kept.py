@@ -1,10 +1,10 @@
-"""The lasting effects of an adoption on later deploys: volumes in place of data directories, and kept images."""
+"""The lasting effects of an adoption on later deploys: volumes in place of directories, kept images, and its node."""
 
 from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,15 +12,18 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from swarmpy.cli.service.images import with_image
+from swarmpy.cli.stack.shared_volumes import with_labels
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model import features
 from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.spec import STACK_LABEL, Mount
+from swarmpy.model.shared_volumes import START_NODES_LABEL
+from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.shipping.project_files import printable
+from swarmpy.stack.discovery import is_marked_for_a_proxy, mounts_docker_socket
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
 
 if TYPE_CHECKING:
@@ -88,6 +91,20 @@ def _as_volume(bind: BindMount, paths: Sequence[AdoptedPath], directory: Path) -
                     bind.mount, type=MountType.VOLUME, source=path.volume, options=options, labels=labels
                 )
     return None
+
+
+def on_node(stack: ConvertedStack, node_id: str, where: Callable[[ServiceSpec], bool] = bool) -> ConvertedStack:
+    """Return the stack with the advice to start its services on a node; with `where`, only those that it selects."""
+    specs = (service.spec for service in stack.services)
+    return with_labels(stack, {spec.name: {START_NODES_LABEL: node_id} for spec in specs if where(spec)})
+
+
+def _needs_common_node(spec: ServiceSpec) -> bool:
+    """Return whether a service may be a proxy that sees only its own node's containers, or one of its sites.
+
+    A site with routes counts too, since the proxy serves it until the routes get their ports.
+    """
+    return mounts_docker_socket(spec) or is_marked_for_a_proxy(spec)
 
 
 def with_images(stack: ConvertedStack, images: Mapping[str, AdoptedImage]) -> ConvertedStack:
@@ -187,4 +204,5 @@ async def apply_adoption(
                 f"Note: the adopted volume {path.volume} is mounted instead of {name}, so edits there have no effect"
             )
     whole = [with_volumes(service, adoption.paths, directory) for service in request.whole]
-    return replace(request, desired=with_images(replace(desired, services=services), images), whole=whole)
+    desired = on_node(with_images(replace(desired, services=services), images), adoption.node_id, _needs_common_node)
+    return replace(request, desired=desired, whole=whole)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
 import zlib
@@ -75,3 +76,16 @@ def _read_fingerprints(project: Project, source: Path) -> dict[str, int] | None:
         return None
     files = (entry for entry in entries if stat.S_ISREG(entry.mode))
     return {os.fsdecode(file.path): len(file.data) if file.path else zlib.crc32(file.data) for file in files}
+
+
+def read_settings(request: DeployRequest, environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the texts of the project's files that the stack mounts, and of its configs, by name. This blocks."""
+    project = Project(request.images.directory, working_directory(environ), Path.home(), environ)
+    configs = (declared for declared in request.data if declared.spec is not None and declared.kind.noun == "config")
+    contents = {f"config {config.name}": config.spec.data for config in configs}
+    binds = (bind for service in request.desired.services for bind in bind_mounts(service))
+    for bind in (bind for bind in binds if bind.relative_source and not project.directory.is_relative_to(bind.source)):
+        with contextlib.suppress(SwarmError):  # it is data, or the deploy reports why it cannot be sent
+            for entry in project.read(MountSource(Path(bind.source), bind.mount.read_only)).entries:
+                contents[project.display(Path(bind.source, os.fsdecode(entry.path)))] = entry.data
+    return {name: data.decode(errors="replace") for name, data in contents.items()}
