@@ -14,6 +14,7 @@ nav:
           - guide/web-app.md
           - guide/three-servers.md
           - guide/from-compose.md
+          - guide/whole-server.md
       - Ship:
           - guide/deploying.md
           - guide/rolling-back.md

@@ -15,6 +15,8 @@ from scripts.apps.comparison import SIDES, Comparison, require_machine
 from scripts.apps.deploy_cases import CASES, select_cases
 from scripts.apps.deploys import DeploySuite
 from scripts.apps.events import EVENTS, FIRST_DEPLOY
+from scripts.apps.journey import CASES as JOURNEYS
+from scripts.apps.journey import JourneySuite
 from scripts.apps.projects import DEPLOY_PROJECTS, PROJECTS
 from scripts.apps.updates import UpdateSuite
 from scripts.cluster import ROOT
@@ -26,7 +28,9 @@ from scripts.trial.__main__ import EXIT_INTERRUPTED
 def main() -> int:
     """Run one part. Return 0 only if all selected projects have passed all selected events or cases."""
     args = _parse_args()
-    require_machine(*{"deploys": ["haproxy"], "updates": ["restic"]}.get(args.part, []))
+    require_machine(
+        *{"deploys": ["haproxy"], "journey": ["haproxy", "pebble", "openssl"], "updates": ["restic"]}.get(args.part, [])
+    )
     output = ROOT / "build" / "apps" / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
     output.mkdir(parents=True)
     print(f"The commands and logs go to {output}.", flush=True)
@@ -51,6 +55,8 @@ def main() -> int:
 def _select(args: argparse.Namespace, output: Path) -> AdoptionSuite | Comparison | DeploySuite | UpdateSuite:
     if args.part == "updates":
         return UpdateSuite(output)
+    if args.part == "journey":
+        return JourneySuite(output, cases=args.projects or JOURNEYS)
     if args.part == "deploys":
         return DeploySuite(output, select_cases(args.projects, args.cases))
     projects = [one for one in PROJECTS if one.name in args.projects or not (args.projects or args.keep)]
@@ -86,10 +92,11 @@ def _parse_args() -> argparse.Namespace:
     )
     parser.add_argument(
         "--part",
-        choices=("adopt", "comparison", "deploys", "updates"),
+        choices=("adopt", "comparison", "deploys", "journey", "updates"),
         default="comparison",
         help="`deploys` runs the cases instead of the events: mistakes and good changes, under swarmpy only; "
-        "`updates` follows the guide's page on updating an application; `adopt` takes projects over from Compose",
+        "`updates` follows the guide's page on updating an application; `adopt` takes projects over from Compose; "
+        "`journey` moves a whole server, and abandons adoptions",
     )
     parser.add_argument(
         "--cases", nargs="*", default=(), choices=cases, metavar="CASE", help="default: all, or those of the projects"
@@ -97,6 +104,10 @@ def _parse_args() -> argparse.Namespace:
     parser.add_argument("--commit", help="run the nodes and the client of this commit (default: the working tree)")
     parser.add_argument("--keep", action="store_true", help="then leave the servers and the registry running")
     args = parser.parse_args()
+    if args.part == "journey":
+        if args.events or args.sides or args.keep or args.cases or not set(args.projects) <= set(JOURNEYS):
+            parser.error(f"--part journey takes only --commit, and some of {', '.join(JOURNEYS)} in place of projects")
+        return args
     if unknown := [name for name in args.projects if name not in projects]:
         parser.error(f"unknown project {unknown[0]!r}; choose from {', '.join(projects)}")
     if args.part == "adopt" and (args.events or args.sides or args.keep):

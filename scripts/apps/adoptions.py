@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -24,8 +25,9 @@ from scripts.apps.projects import PROJECTS, Project
 from scripts.apps.shell import ExitError
 from scripts.apps.verdict import Verdict
 from scripts.bench.dockers import DockerDaemon, DockerError
-from scripts.cluster import ROOT
+from scripts.cluster import ROOT, until
 from scripts.trial.deployment import CommandError
+from swarmpy.manager.deploys.adoption_loop import INTERVAL_S, SILENCE_S
 from swarmpy.worker.volume.mount_syscalls import mount
 
 STEPS: Final = ("Getting the image", "Copying ", "Stopping the Compose", "Copying the last", "Creating service")
@@ -33,6 +35,8 @@ STEPS: Final = ("Getting the image", "Copying ", "Stopping the Compose", "Copyin
 MAX_DOWNTIME_S: Final = 30.0
 _AT_ONCE: Final = 5
 _START_TIMEOUT_S: Final = 240.0
+_ABANDONED_S: Final = SILENCE_S + 2 * INTERVAL_S + 10
+"""The time within which the leader must have dealt with an abandoned adoption. It is well below five minutes."""
 _FULL_DISK_S: Final = 8.0
 _SPARE_BYTES: Final = 200 << 20
 _FIRST_PORT: Final = 6000
@@ -46,7 +50,7 @@ _FAILURES: Final = (CommandError, DockerError, TimeoutError)
 
 
 @dataclass(frozen=True)
-class _Host:
+class Host:
     """A swarm whose first node also runs Docker. `projects` is a directory of that node."""
 
     swarm: Engine
@@ -76,7 +80,10 @@ class AdoptionSuite:
         asyncio.run(self._run())
 
     def verdict(self) -> Verdict:
-        head = ("| case | writes acknowledged | lost | longest gap, s |", "|---|---|---|---|")
+        head = (
+            "| case | writes acknowledged | lost | longest gap, or for a whole server each gap, s |",
+            "|---|---|---|---|",
+        )
         table = "\n".join((*head, *(f"| {name} | {row} |" for name, row in self._rows.items())))
         return Verdict(table, [*self._failures, *([] if self._has_ended else ["the run has not ended"])])
 
@@ -84,18 +91,34 @@ class AdoptionSuite:
         task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        await self._run_cases()
+        self._has_ended = True
+
+    async def _run_cases(self) -> None:
         if self.projects:
             async with self._host("projects") as host:
                 limit = asyncio.Semaphore(_AT_ONCE)
-                moves = (_Move(host, project) for project in self.projects)
+                moves = (Move(host, project) for project in self.projects)
                 await asyncio.gather(*(self._case(move, _adopt_once, limit) for move in moves))
                 if self.has_trials:
-                    large = _Move(host, _BY_NAME["wordpress"], "wordpress-1gb", _FIRST_PORT)
+                    large = Move(host, _BY_NAME["wordpress"], "wordpress-1gb", _FIRST_PORT)
                     await self._case(large, _adopt_large, limit)
                 await self._check_boot(host)
         if self.has_trials:
             await self._interrupt()
-        self._has_ended = True
+
+    async def _abandon(self) -> None:
+        """Run the cases whose client never returns. They run at once, since they mostly wait for the leader."""
+        steps = (*STEPS[:-1], "Creating network", STEPS[-1])
+        cases = {"-".join(("abandoned", *step.lower().split())): partial(_abandon_at, step) for step in steps}
+        cases |= {
+            "abandoned-frozen": partial(_freeze_at, "Copying the last"),
+            "abandoned-failing": partial(_abandon_failing),
+        }
+        async with self._host("abandoned") as host:
+            limit, ports = asyncio.Semaphore(len(cases)), itertools.count(_FIRST_PORT)
+            moves = {name: Move(host, _BY_NAME["pg-latest"], name, next(ports)) for name in cases}
+            await asyncio.gather(*(self._case(moves[name], adopt, limit) for name, adopt in cases.items()))
 
     async def _interrupt(self) -> None:
         disk, ports = Path(tempfile.mkdtemp()), itertools.count(_FIRST_PORT)
@@ -104,14 +127,14 @@ class AdoptionSuite:
             for kind in ("killed", "full"):
                 limit, cases = asyncio.Semaphore(len(STEPS) if kind == "killed" else 1), []
                 for step in STEPS:
-                    move = _Move(host, _BY_NAME["pg-latest"], "-".join((kind, *step.lower().split())), next(ports))
+                    move = Move(host, _BY_NAME["pg-latest"], "-".join((kind, *step.lower().split())), next(ports))
                     killed, full = partial(_adopt_twice, step, _kill), partial(_adopt_on_filling_disk, disk, step)
                     cases.append(self._case(move, killed if kind == "killed" else full, limit))
                 await asyncio.gather(*cases)
             await self._check_boot(host)
 
     @contextlib.asynccontextmanager
-    async def _host(self, name: str, disk: Path | None = None) -> AsyncIterator[_Host]:
+    async def _host(self, name: str, disk: Path | None = None) -> AsyncIterator[Host]:
         """Start the machines. With `disk`, the servers and Docker keep all their files there."""
         with new_site(self.output / name) as site:
             async with contextlib.AsyncExitStack() as stack:
@@ -119,12 +142,12 @@ class AdoptionSuite:
                 try:
                     daemon = await stack.enter_async_context(running_dockerd(site, 1))
                     swarm = await stack.enter_async_context(running_swarmpy(site, self.sources))
-                    host = _Host(swarm, Compose(site, daemon), daemon, Path(tempfile.mkdtemp(prefix="srv-")))
+                    host = Host(swarm, Compose(site, daemon), daemon, Path(tempfile.mkdtemp(prefix="srv-")))
                 finally:
                     tempfile.tempdir = before
                 yield host
 
-    async def _case(self, move: _Move, adopt: Callable[[_Move], Awaitable[None]], limit: asyncio.Semaphore) -> None:
+    async def _case(self, move: Move, adopt: Callable[[Move], Awaitable[None]], limit: asyncio.Semaphore) -> None:
         async with limit:
             try:
                 await move.start_compose()
@@ -137,17 +160,17 @@ class AdoptionSuite:
         self._failures += (f"{move.name}: {problem}" for problem in dict.fromkeys(move.problems))
         print(f"{move.name}: {self._rows[move.name]} {'; '.join(move.problems)}", flush=True)
 
-    async def _check_boot(self, host: _Host) -> None:
+    async def _check_boot(self, host: Host) -> None:
         await asyncio.to_thread(host.daemon.stop)
         await start_dockerd(host.daemon)
         if running := await host.compose.shells["laptop"].run("docker", "ps", "--format={{.Names}}"):
             self._failures.append(f"Docker has started {', '.join(running.split())} again")
 
 
-class _Move:
+class Move:
     """A project that runs under Compose on the server, with a copy of its files on the laptop."""
 
-    def __init__(self, host: _Host, project: Project, name: str = "", port: int = 0) -> None:
+    def __init__(self, host: Host, project: Project, name: str = "", port: int = 0) -> None:
         self.host, self.project, self.name, self._port = host, project, name or project.name, port or project.port
         site = host.swarm.site
         transcript = site.output / f"{self.name}.txt"
@@ -176,6 +199,11 @@ class _Move:
     def edit(self, old: str, new: str) -> None:
         path = self.laptop.directory / "compose.yaml"
         path.write_text(path.read_text().replace(old, new))
+
+    async def issue(self) -> str:
+        """Return the critical issue about this adoption, in JSON; empty if there is none."""
+        lines = (await self.laptop.run("sh", "-c", "swarmpy alert issues --format json || true")).splitlines()
+        return next((line for line in lines if f"--adopt {self.name}`" in line and '"critical"' in line), "")
 
     async def _await_write(self) -> None:
         async with asyncio.timeout(_START_TIMEOUT_S):
@@ -240,7 +268,7 @@ class _Move:
         await self.laptop.run("swarmpy", "stack", "plan", self.name)  # it fails if a deploy would change anything
 
 
-async def _adopt_once(move: _Move) -> None:
+async def _adopt_once(move: Move) -> None:
     if move.name == "guestbook":  # its database is among the container's own files
         with contextlib.suppress(ExitError):  # it is not confirmed
             await move.laptop.run(*(word for word in move.command if word != "--yes"))
@@ -257,7 +285,7 @@ async def _adopt_once(move: _Move) -> None:
         await move.laptop.run(*move.command)
 
 
-async def _adopt_large(move: _Move) -> None:
+async def _adopt_large(move: Move) -> None:
     await move.server.run("sh", "-ec", _FILL_WORDPRESS)
     await _adopt_once(move)
     if move.longest_gap_s > MAX_DOWNTIME_S:
@@ -267,32 +295,86 @@ async def _adopt_large(move: _Move) -> None:
 _Fault = Callable[[asyncio.subprocess.Process], Awaitable[None]]
 
 
-async def _adopt_twice(step: str, fault: _Fault, move: _Move) -> None:
+async def _adopt_twice(step: str, fault: _Fault, move: Move) -> None:
     """Cause a fault as soon as the command announces a step, and then repeat the command."""
-    shell = move.laptop
     async with move.under_load():
-        process = await asyncio.create_subprocess_exec(
-            *(*shell.location.nsenter, *move.command),
-            env=shell.environ,
-            cwd=shell.directory,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-        )
-        assert process.stdout is not None
-        has_struck = False
-        try:
-            async with asyncio.timeout(_START_TIMEOUT_S):
-                async for line in process.stdout:
-                    shell.note(line.decode())
-                    if not has_struck and line.startswith(step.encode()):
-                        has_struck = True
-                        await fault(process)
-                await process.wait()
-        finally:
-            await _kill(process)
-        if not has_struck:
-            move.problems.append(f"the command never printed {step!r}")
-        await shell.run(*move.command)
+        await _adopt_with_fault(step, fault, move)
+        await move.laptop.run(*move.command)
+
+
+async def _abandon_at(step: str, move: Move) -> None:
+    """Kill the client for good. One of the sites must serve once the leader has dealt with the attempt."""
+    async with move.under_load():
+        await _adopt_with_fault(step, _kill, move)
+        await asyncio.sleep(_ABANDONED_S)
+    if issue := await move.issue():
+        move.problems.append(f"it serves, but has an issue: {issue}")
+    await move.laptop.run(*move.command)  # so that the data can be checked as after any other case
+
+
+async def _freeze_at(step: str, move: Move) -> None:
+    """Suspend the client, as a laptop's lid does, until Compose runs again. It must not deploy when it wakes."""
+
+    async def freeze(process: asyncio.subprocess.Process) -> None:
+        process.send_signal(signal.SIGSTOP)
+        await asyncio.sleep(_ABANDONED_S)
+        if not await move.host.compose.containers(move.server):
+            move.problems.append("Compose does not run again")
+        process.send_signal(signal.SIGCONT)
+
+    async with move.under_load():
+        if await _adopt_with_fault(step, freeze, move) != 1 or await move.host.swarm.containers(move.laptop):
+            move.problems.append("the attempt has continued after it was given up")
+    await move.laptop.run(*move.command)
+
+
+async def _abandon_failing(move: Move) -> None:
+    """Kill the client of a deploy that then fails, and return to Compose with the commands of the issue."""
+    broken = '    command: ["false"]\n    image:'
+    move.edit("    image:", broken)
+    async with move.under_load():
+        await _adopt_with_fault("Creating service", _kill, move)
+        await asyncio.sleep(_ABANDONED_S)
+        commands = re.findall("`(swarmpy stack rm .*?|docker start .*?)`", await move.issue())
+        if len(commands) != 2:
+            raise CommandError("no critical issue has the way back")
+        await move.laptop.run("sh", "-c", commands[0])
+        await move.server.run("sh", "-c", commands[1])
+
+    async def has_ended() -> bool:
+        return not await move.issue()
+
+    await until(has_ended, what="the issue ends")
+    move.edit(broken, "    image:")
+    await move.laptop.run("swarmpy", "stack", "rm", "--volumes", "--yes", move.name)
+    await move.laptop.run(*move.command)
+
+
+async def _adopt_with_fault(step: str, fault: _Fault, move: Move) -> int | None:
+    """Run the command, cause a fault as soon as it announces a step, and return its exit status."""
+    shell = move.laptop
+    process = await asyncio.create_subprocess_exec(
+        *(*shell.location.nsenter, *move.command),
+        env=shell.environ,
+        cwd=shell.directory,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
+    assert process.stdout is not None
+    has_struck = False
+    try:
+        async with asyncio.timeout(_START_TIMEOUT_S + _ABANDONED_S):
+            async for line in process.stdout:
+                shell.note(line.decode())
+                if not has_struck and line.startswith(step.encode()):
+                    has_struck = True
+                    await fault(process)
+            await process.wait()
+    finally:
+        await _kill(process)
+    if not has_struck:
+        move.problems.append(f"the command never printed {step!r}")
+    return process.returncode
 
 
 async def _kill(process: asyncio.subprocess.Process) -> None:
@@ -301,7 +383,7 @@ async def _kill(process: asyncio.subprocess.Process) -> None:
     await process.wait()
 
 
-async def _adopt_on_filling_disk(disk: Path, step: str, move: _Move) -> None:
+async def _adopt_on_filling_disk(disk: Path, step: str, move: Move) -> None:
     """Fill the disk during a step. Most of it is filled beforehand, so that the rest takes less time than the step."""
     with tempfile.TemporaryFile(dir=disk) as filler:
 

@@ -40,7 +40,7 @@ def test_every_page_with_commands_is_typed() -> None:
     typed = {page for page in pages() if any(not command.not_run for command in commands(page))}
     assert typed == {
         "README.md",
-        *(f"docs/guide/{page}.md" for page in (*GUIDE_PAGES, "from-compose", "ci")),
+        *(f"docs/guide/{page}.md" for page in (*GUIDE_PAGES, "from-compose", "whole-server", "ci")),
         *(f"docs/reference/{page}.md" for page in (*PAGES, "alerts", "recovery", "managers")),
     }
 
