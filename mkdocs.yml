@@ -47,6 +47,7 @@ nav:
           - reference/moving.md
           - reference/operations.md
           - reference/alerts.md
+          - reference/email-alerts.md
           - reference/dashboard.md
           - reference/troubleshooting.md
       - Access:

@@ -31,11 +31,10 @@ from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.access.sso.http import send_request
 from swarmpy.manager.access.token_reaper import TokenReaper
-from swarmpy.manager.alerts.delivery import AlertDelivery
+from swarmpy.manager.alerts.delivery import AlertDelivery, NetworkSender
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images, has_vanished
-from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
 from swarmpy.manager.analysis.loop import ReleaseAnalyzer
@@ -252,10 +251,9 @@ class Manager:
         store, clock, failures = self._store, self._clock, self._loop_failures
         sources = (self._stats.reports, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
         probes = (self._stats.peer_faults, self._stats.clock_offsets, self._logins.denied_pulls)
-        return (
-            AlertLoop(store, clock, self._random_bytes, *sources, failures, *probes, self._logins.vanished_images),
-            AlertDelivery(store, clock, HttpWebhookSender(os.environ), self._raft.read_barrier, failures),
-        )
+        delivery = AlertDelivery(store, clock, NetworkSender(os.environ), self._raft.read_barrier, failures)
+        outcomes = (self._logins.vanished_images, delivery.errors)
+        return AlertLoop(store, clock, self._random_bytes, *sources, failures, *probes, *outcomes), delivery
 
     @cached_property
     def _backup_calls(self) -> ResticCalls:

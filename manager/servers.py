@@ -48,9 +48,8 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
-from swarmpy.manager.alerts.delivery import AlertDelivery
+from swarmpy.manager.alerts.delivery import AlertDelivery, NetworkSender
 from swarmpy.manager.alerts.loop import AlertLoop
-from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.analysis.loop import ReleaseAnalyzer
 from swarmpy.manager.api.adoptions import AdoptionsServicer, survey_through_tunnel
 from swarmpy.manager.api.alerts import AlertsServicer
@@ -261,7 +260,7 @@ class GrpcServers:
         ping_pb2_grpc.add_PingServicer_to_server(PingServicer(self.pinger, self.api_store), server)
         host_paths = HostPathsServicer(partial(find_through_tunnel, self.settings.state_dir), self.api_store)
         host_paths_pb2_grpc.add_HostPathsServicer_to_server(host_paths, server)
-        sender, last_outcome = HttpWebhookSender(os.environ), self.alert_delivery.last_outcome
+        sender, last_outcome = NetworkSender(os.environ), self.alert_delivery.last_outcome
         alerts = AlertsServicer(self.api_store, self.clock, self.random_bytes, sender, last_outcome)
         alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)
         users = AccessServicer(self.api_store, self.clock, self.random_bytes)

@@ -234,6 +234,7 @@ SETUP_COMMANDS: Final = (
     "alert add --heartbeat http://127.0.0.1:1/heartbeat",
     "alert add --name team --webhook https://127.0.0.1:1/team --stack shop --severity critical"
     " --header 'Authorization: Bearer none' --ca-file {root}/ca.pem",
+    "alert add --email ops@example.test --smtp 127.0.0.1:1 --smtp-user alerts@example.test --smtp-password none",
     "alert mute --service elsewhere --for 30d --comment 'has no node'",
     "alert mute --node node2 --for 30d",
     "route renew shop.example",

@@ -15,9 +15,12 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
-from swarmpy.manager.alerts.messages import WebhookMessage, alert_message
+from swarmpy.manager.alerts.messages import MailMessage, Message, alert_message
 from swarmpy.manager.alerts.policy import next_to_send
-from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookEndpoint, WebhookSender
+from swarmpy.manager.alerts.routing import alerts_in_queue
+from swarmpy.manager.alerts.smtp import send_mail
+from swarmpy.manager.alerts.transport import DeliveryError, Endpoint, Sender
+from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
@@ -37,6 +40,18 @@ SLACK_INTERVAL_S: Final = 1.0
 _log = structlog.get_logger()
 
 
+class NetworkSender:
+    """Sends emails over SMTP, and everything else over HTTP."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self._http = HttpWebhookSender(environ)
+
+    async def send(self, endpoint: Endpoint, message: Message | None) -> str:
+        if isinstance(message, MailMessage):
+            return await send_mail(endpoint, message)
+        return await self._http.send(endpoint, message)
+
+
 class AlertDelivery:
     """The control loop that runs an `AlertSender` for each receiver. It can be run again.
 
@@ -50,7 +65,7 @@ class AlertDelivery:
         self,
         store: Store,
         clock: Clock,
-        sender: WebhookSender,
+        sender: Sender,
         read_barrier: Callable[[], Awaitable[None]],
         loop_failures: LoopFailures,
     ) -> None:
@@ -64,6 +79,10 @@ class AlertDelivery:
             return 0.0, ""
         sender, _ = self._senders[receiver_id]
         return sender.last_success_at, sender.last_error
+
+    def errors(self) -> dict[str, str]:
+        """Return each receiver's last error, by id."""
+        return {receiver_id: sender.last_error for receiver_id, (sender, _) in self._senders.items()}
 
     async def run(self) -> None:
         try:
@@ -87,18 +106,20 @@ class AlertDelivery:
     async def _check_health(self) -> None:
         for loop in (AuxiliaryLoop.ALERTS, AuxiliaryLoop.ALERT_DELIVERY):
             if (failure := self._loop_failures.get(loop)) is not None and failure.count > 1:
-                raise WebhookDeliveryError(f"not sent, because the {loop.label} loop keeps failing")
+                raise DeliveryError(f"not sent, because the {loop.label} loop keeps failing")
         try:
             await self._read_barrier()
         except SwarmError as error:
-            raise WebhookDeliveryError(f"no quorum: {error.message}") from error
+            raise DeliveryError(f"no quorum: {error.message}") from error
 
 
 class AlertSender:
     """Sends to one receiver, one request at a time, and remembers the last outcome.
 
+    Each of the receiver's queues is retried by itself, so a recipient that the mail server refuses delays no other.
+
     Args:
-        check_health: raises WebhookDeliveryError if the cluster may be unable to alert, which withholds a heartbeat.
+        check_health: raises DeliveryError if the cluster may be unable to alert, which withholds a heartbeat.
     """
 
     def __init__(
@@ -106,55 +127,67 @@ class AlertSender:
         receiver: AlertReceiver,
         store: Store,
         clock: Clock,
-        sender: WebhookSender,
+        sender: Sender,
         check_health: Callable[[], Awaitable[None]],
     ) -> None:
         self._receiver, self._store, self._clock = receiver, store, clock
         self._sender, self._check_health = sender, check_health
         self.last_success_at = 0.0
-        self.last_error = ""
+        self._errors = dict.fromkeys(receiver.queues, "")
+        self._sending = asyncio.Lock()  # mail servers limit the concurrent connections of an account
+
+    @property
+    def last_error(self) -> str:
+        """The distinct errors of the queues whose last attempt failed."""
+        return "; ".join(dict.fromkeys(filter(None, self._errors.values())))
 
     async def run(self) -> None:
-        """Deliver until cancelled, with exponential backoff after failures."""
+        async with asyncio.TaskGroup() as group:
+            for recipient in self._receiver.queues:
+                group.create_task(self._deliver(recipient))
+
+    async def _deliver(self, recipient: str) -> None:
+        """Deliver one queue until cancelled, with exponential backoff after failures."""
         step = self._send_heartbeat if self._receiver.kind is ReceiverKind.HEARTBEAT else self._send_next_message
         failures = 0
         while True:
             try:
-                await step()
+                await step(recipient)
                 failures = 0
-            except WebhookDeliveryError as error:
-                if error.reason != self.last_error:
+            except DeliveryError as error:
+                if error.reason != self._errors[recipient]:
                     _log.warning("alert_delivery_failed", receiver=self._receiver.name, reason=error.reason)
-                self.last_error = error.reason
+                self._errors[recipient] = error.reason
                 delay_s = exponential_s(failures, base_s=FIRST_RETRY_S, cap_s=MAX_RETRY_S)
                 await self._clock.sleep(max(delay_s, min(error.retry_after_s, MAX_RETRY_AFTER_S)))
                 failures += 1
 
-    async def _send_heartbeat(self) -> None:
+    async def _send_heartbeat(self, recipient: str) -> None:
         await self._check_health()
-        await self._send(None)
+        await self._send(recipient, None)
         await self._clock.sleep(HEARTBEAT_INTERVAL_S)
 
-    async def _send_next_message(self) -> None:
-        while (alert := next_to_send(self._store.view().find(ALERTS, "receiver_id", self._receiver.id))) is None:
+    async def _send_next_message(self, recipient: str) -> None:
+        while (alert := next_to_send(alerts_in_queue(self._store.view(), self._receiver.id, recipient))) is None:
             with self._store.watch(ALERTS) as watch:
                 await watch.wait()
-        message = alert_message(alert, self._receiver.kind, get_cluster(self._store.view()))
+        message = alert_message(alert, self._receiver, get_cluster(self._store.view()))
         try:
-            await self._send(message)
-        except WebhookDeliveryError as error:
+            await self._send(recipient, message)
+        except DeliveryError as error:
             if not error.is_permanent:
                 raise
             # A retry would fail too, and would block the messages behind this one.
             _log.warning("alert_message_dropped", receiver=self._receiver.name, id=message.id, reason=error.reason)
-            self.last_error = f"{error.reason}; message {message.id} was dropped"
+            self._errors[recipient] = f"{error.reason}; message {message.id} was dropped"
         await self._record_sent(alert)
         if self._receiver.kind is ReceiverKind.SLACK:
             await self._clock.sleep(SLACK_INTERVAL_S)
 
-    async def _send(self, message: WebhookMessage | None) -> None:
-        await self._sender.send(unseal_endpoint(get_cluster(self._store.view()), self._receiver), message)
-        self.last_success_at, self.last_error = self._clock.now(), ""
+    async def _send(self, recipient: str, message: Message | None) -> None:
+        async with self._sending:
+            await self._sender.send(unseal_endpoint(get_cluster(self._store.view()), self._receiver), message)
+        self.last_success_at, self._errors[recipient] = self._clock.now(), ""
 
     async def _record_sent(self, alert: Alert) -> None:
         """Store that a message was delivered, retrying until the write succeeds, so that it is not sent twice."""
@@ -179,14 +212,14 @@ def seal_headers(tx: Transaction, receiver_id: str, headers: Mapping[str, str], 
     return sealing.seal(ensure_data_key(tx, random_bytes), _headers_purpose(receiver_id), data, random_bytes)
 
 
-def unseal_endpoint(cluster: Cluster, receiver: AlertReceiver) -> WebhookEndpoint:
-    """Return a receiver's URL, headers and CA. Raises WebhookDeliveryError if they cannot be decrypted."""
+def unseal_endpoint(cluster: Cluster, receiver: AlertReceiver) -> Endpoint:
+    """Return a receiver's URL, headers and CA. Raises DeliveryError if they cannot be decrypted."""
     key, sealed_headers = cluster.data_key, receiver.sealed_headers
     url = sealing.unseal(key, _purpose(receiver.id), receiver.sealed_url)
     headers = sealing.unseal(key, _headers_purpose(receiver.id), sealed_headers) if sealed_headers else b"{}"
     if url is None or headers is None:
-        raise WebhookDeliveryError("the stored URL cannot be decrypted; remove the receiver and add it again")
-    return WebhookEndpoint(url.decode(), msgspec.json.decode(headers, type=dict[str, str]), receiver.ca_pem)
+        raise DeliveryError("the stored URL cannot be decrypted; remove the receiver and add it again")
+    return Endpoint(url.decode(), msgspec.json.decode(headers, type=dict[str, str]), receiver.ca_pem)
 
 
 def _purpose(receiver_id: str) -> str:

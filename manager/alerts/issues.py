@@ -31,11 +31,12 @@ from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
+from swarmpy.manager.alerts.undelivered import undelivered_issue
 from swarmpy.manager.alerts.unsaved_files import for_unsaved_files, reported_by_service
 from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
-from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICES, TASKS, UPGRADES
+from swarmpy.manager.store.tables import ALERT_RECEIVERS, NODES, SERVICE_HISTORY, SERVICES, TASKS, UPGRADES
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by, data_left_behind
@@ -115,18 +116,18 @@ def find_issues(
     clock_offsets: Mapping[str, float] | None = None,
     denied_pulls: Mapping[str, bool | None] | None = None,
     vanished_images: Mapping[str, bool | None] | None = None,
+    delivery_errors: Mapping[str, str] | None = None,
 ) -> DetectedIssues:
-    """Return the cluster's issues, in one pass over its nodes, services and tasks.
+    """Return the cluster's issues at the Unix time `now`, in one pass over its nodes, services and tasks.
 
     Args:
         reports: each node's latest stats, by node id. Nodes that have not reported are absent.
-        now: the Unix time.
         route_problems: the problems of each node that has reported on its routes, by node id.
         silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
         loop_failures: the state of this manager's auxiliary loops.
-        peer_faults: the broken paths that each node has reported, by node id.
-        clock_offsets: how many seconds each node's clock is ahead of this one, by node id.
+        peer_faults, clock_offsets: by node id, its broken paths, and how many seconds its clock is ahead of this one.
         denied_pulls, vanished_images: see `RegistryLoginMonitor`'s methods of these names.
+        delivery_errors: why the last attempt to send to an alert receiver failed, by receiver id.
     """
     loops = loop_failures or {}
     findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
@@ -158,11 +159,22 @@ def find_issues(
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
     findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
     _record_clocks(findings, view, clock_offsets)
+    _record_receivers(findings, view, delivery_errors or {}, now)
     findings.issues += list(operation_issues(view, findings.issues, now))
     findings.issues = [_with_stack(view, issue) for issue in findings.issues]
     _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
+
+
+def _record_receivers(findings: DetectedIssues, view: StoreView, errors: Mapping[str, str], now: float) -> None:
+    for receiver in view.all(ALERT_RECEIVERS):
+        if (issue := undelivered_issue(view, receiver, errors.get(receiver.id, ""), now)) is None:
+            continue
+        if issue.cause:
+            findings.issues.append(issue)
+        else:  # a new leader has not tried yet, or the queue is being emptied
+            findings.undecided.add(issue.key)
 
 
 def _record(findings: DetectedIssues, kind: str, row: Node | Service, results: _Checks) -> None:

@@ -15,7 +15,7 @@ from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loo
 from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
 from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.alerts.policy import IssueTimers, issues_to_start
-from swarmpy.manager.alerts.routing import apply_mutes, issues_for
+from swarmpy.manager.alerts.routing import alerts_in_queue, apply_mutes, issues_for
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
@@ -35,7 +35,7 @@ class AlertLoop:
 
     Args:
         reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets, denied_pulls,
-            vanished_images: see `find_issues`.
+            vanished_images, delivery_errors: see `find_issues`.
     """
 
     def __init__(
@@ -51,11 +51,13 @@ class AlertLoop:
         clock_offsets: Callable[[], Mapping[str, float]],
         denied_pulls: Callable[[], Mapping[str, bool | None]],
         vanished_images: Callable[[], Mapping[str, bool | None]],
+        delivery_errors: Callable[[], Mapping[str, str]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._reports, self._route_problems, self._silent_nodes = reports, route_problems, silent_nodes
         self._loop_failures, self._peer_faults, self._clock_offsets = loop_failures, peer_faults, clock_offsets
         self._denied_pulls, self._vanished_images = denied_pulls, vanished_images
+        self._delivery_errors = delivery_errors
 
     def list_issues(self) -> list[ClusterIssue]:
         """Return the current issues. If finding them is what makes this loop fail, return those of failing loops."""
@@ -85,7 +87,7 @@ class AlertLoop:
     def _find_issues(self) -> DetectedIssues:
         view, now = self._store.view(), self._clock.now()
         sources = (self._route_problems(), self._silent_nodes(), self._loop_failures, self._peer_faults())
-        probes = (self._clock_offsets(), self._denied_pulls(), self._vanished_images())
+        probes = (self._clock_offsets(), self._denied_pulls(), self._vanished_images(), self._delivery_errors())
         return self._with_mutes(find_issues(view, self._reports(), now, *sources, *probes))
 
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
@@ -93,11 +95,11 @@ class AlertLoop:
 
     async def _reconcile(self, timers: IssueTimers) -> None:
         """Start and end alerts, and delete those of removed receivers, and expired mutes."""
-        alerts, webhooks, now = self._store.view().all(ALERTS), self._webhooks(), self._clock.now()
+        alerts, receivers, now = self._store.view().all(ALERTS), self._receivers(), self._clock.now()
         firing = {alert.issue.key for alert in alerts if alert.is_firing}
         findings = self._find_issues()
         due, resolved = timers.observe(findings, firing, self._clock.monotonic())
-        orphaned = [alert for alert in alerts if alert.receiver_id not in webhooks]
+        orphaned = [alert for alert in alerts if alert.receiver_id not in receivers]
         ended = [alert for alert in alerts if alert.is_firing and alert.issue.key in resolved]
         expired = [mute for mute in self._store.view().all(ALERT_MUTES) if mute.expires_at <= now]
         await self._start_alerts(due, findings)
@@ -107,15 +109,17 @@ class AlertLoop:
 
     async def _start_alerts(self, due: Sequence[ClusterIssue], findings: DetectedIssues) -> None:
         started, now = [], self._clock.now()
-        for receiver in self._webhooks().values():
-            alerts = self._store.view().find(ALERTS, "receiver_id", receiver.id)
-            started += [
-                Alert(id=new_id(self._random_bytes), receiver_id=receiver.id, issue=issue, started_at=now)
-                for issue in issues_to_start(issues_for(receiver, due, findings, alerts), alerts)
-            ]
+        for receiver in self._receivers().values():
+            for recipient in receiver.queues:
+                alerts = alerts_in_queue(self._store.view(), receiver.id, recipient)
+                started += [
+                    Alert(new_id(self._random_bytes), receiver.id, issue, started_at=now, recipient=recipient)
+                    for issue in issues_to_start(issues_for(receiver, due, findings, alerts), alerts)
+                ]
         await self._store.update_each(started, _start)
 
-    def _webhooks(self) -> dict[str, AlertReceiver]:
+    def _receivers(self) -> dict[str, AlertReceiver]:
+        """Return the receivers that get alerts, by id."""
         receivers = self._store.view().all(ALERT_RECEIVERS)
         return {one.id: one for one in receivers if one.kind is not ReceiverKind.HEARTBEAT}
 

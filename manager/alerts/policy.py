@@ -54,6 +54,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.IMAGE_VANISHED: 0.0,
     Condition.REGISTRY_LOGIN_REJECTED: 0.0,
     Condition.TOKEN_EXPIRING: 0.0,
+    Condition.ALERTS_UNDELIVERED: 1200.0,  # longer than greylisting takes
 }
 """The conditions that cause alerts, and how long each must last."""
 RESOLVE_AFTER_S: Final = 5.0

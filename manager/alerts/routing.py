@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import DetectedIssues
 from swarmpy.manager.alerts.outages import OUTAGE_CONDITIONS, with_services
-from swarmpy.manager.store.tables import ALERT_MUTES
+from swarmpy.manager.store.tables import ALERT_MUTES, ALERTS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts import Alert, AlertReceiver, MuteKind, mute_id
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
@@ -37,6 +37,11 @@ def _muted_until(view: StoreView, issue: ClusterIssue, awaited: Node | None, now
     # A service's name can be reused in another stack, over which the author of the mute has no say.
     ends = (mute.expires_at for mute in mutes if mute.kind is not MuteKind.SERVICE or mute.stack == issue.stack)
     return max((end for end in ends if end > now), default=0.0)
+
+
+def alerts_in_queue(view: StoreView, receiver_id: str, recipient: str) -> list[Alert]:
+    """Return the alerts in one of a receiver's `queues`."""
+    return [alert for alert in view.find(ALERTS, "receiver_id", receiver_id) if alert.recipient == recipient]
 
 
 def issues_for(

@@ -7,15 +7,12 @@ import contextlib
 import re
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
-from urllib.parse import unquote
+from typing import TYPE_CHECKING, Final
 
 from swarmpy import __version__
 from swarmpy.manager.alerts.messages import WebhookMessage
-from swarmpy.model.masking import ValueMasker
-from swarmpy.model.task import sanitize_text
+from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
 from swarmpy.outbound_http import HttpRequestError, open_request, retry_after_s
 from swarmpy.security.tls_client import client_context
 
@@ -28,46 +25,6 @@ _BODY_TIMEOUT_S: Final = 1.0
 _BODY_PREFIX_BYTES: Final = 256
 _IGNORED_HEARTBEAT: Final = re.compile(rb'\s*(OK \((?P<why>not found|rate limited)\)|\{\s*"ok"\s*:\s*false)')
 """Bodies with which monitors such as Healthchecks.io say, with status 200, that they did not record a heartbeat."""
-_CREDENTIAL: Final = re.compile(r"[^\s/?&=:@,;#]{8,}")
-"""A part of a URL or a header that is long enough to be a credential."""
-
-
-@dataclass(frozen=True, slots=True, repr=False)
-class WebhookEndpoint:
-    """Where and how to send a request. `url` and the values of `headers` are secrets."""
-
-    url: str
-    headers: Mapping[str, str] = field(default_factory=dict)
-    ca_pem: str = ""
-
-    def quote(self, body: bytes) -> str:
-        """Return the start of a reply as one line, without the secrets that the receiver may have echoed."""
-        secrets = [self.url, *self.headers.values()]
-        secrets += [part for text in (*secrets, unquote(self.url)) for part in _CREDENTIAL.findall(text)]
-        return ValueMasker(secrets).mask(sanitize_text(body.decode(errors="replace")).strip())
-
-
-class WebhookDeliveryError(Exception):
-    """A request was not accepted.
-
-    Args:
-        is_permanent: the receiver rejects this particular message.
-        retry_after_s: the delay that the receiver asked for, or 0.
-        body: the start of the receiver's reply, if there was one. It is not for the log.
-    """
-
-    def __init__(self, reason: str, *, is_permanent: bool = False, retry_after_s: float = 0.0, body: str = "") -> None:
-        super().__init__(reason)
-        self.reason, self.is_permanent, self.retry_after_s, self.body = reason, is_permanent, retry_after_s, body
-
-
-class WebhookSender(Protocol):
-    async def send(self, endpoint: WebhookEndpoint, message: WebhookMessage | None) -> str:
-        """POST a message, or GET the URL if there is none. Return the reply's status and the start of its body.
-
-        Raises:
-            WebhookDeliveryError: it was not accepted.
-        """
 
 
 class HttpWebhookSender:
@@ -80,7 +37,8 @@ class HttpWebhookSender:
     def __init__(self, environ: Mapping[str, str], timeout_s: float = TIMEOUT_S) -> None:
         self._environ, self._timeout_s = environ, timeout_s
 
-    async def send(self, endpoint: WebhookEndpoint, message: WebhookMessage | None) -> str:
+    async def send(self, endpoint: Endpoint, message: WebhookMessage | None) -> str:
+        """POST a message, or GET the URL if there is none. Return the reply's status and the start of its body."""
         defaults = {"User-Agent": f"swarmpy/{__version__}"}
         if message is not None:
             defaults |= {"Content-Type": "application/json", "Idempotency-Key": message.id}
@@ -100,11 +58,11 @@ class HttpWebhookSender:
                 delay_s = retry_after_s(response.headers.get("Retry-After", ""), time.time()) or 0.0
                 body = await _read_prefix(response)
         except HttpRequestError as error:
-            raise WebhookDeliveryError(str(error)) from None
+            raise DeliveryError(str(error)) from None
         quoted = endpoint.quote(body)
         if not 200 <= status < 300:
             hint = "; redirects are not followed, so use the final URL" if 300 <= status < 400 else ""
-            raise WebhookDeliveryError(
+            raise DeliveryError(
                 f"HTTP status {status}{hint}",
                 is_permanent=status in _BAD_MESSAGE_STATUSES,
                 retry_after_s=delay_s,
@@ -112,7 +70,7 @@ class HttpWebhookSender:
             )
         if message is None and (ignored := _IGNORED_HEARTBEAT.match(body)):
             why = (ignored["why"] or b"not ok").decode()
-            raise WebhookDeliveryError(f"the monitor ignored the heartbeat ({why})", retry_after_s=60.0, body=quoted)
+            raise DeliveryError(f"the monitor ignored the heartbeat ({why})", retry_after_s=60.0, body=quoted)
         return f"HTTP status {status}: {quoted}" if quoted else f"HTTP status {status}"
 
 

@@ -18,11 +18,12 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import visible
 from swarmpy.manager.alerts.delivery import seal_headers, seal_url, unseal_endpoint
 from swarmpy.manager.alerts.messages import sample_message
-from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
+from swarmpy.manager.alerts.routing import alerts_in_queue
+from swarmpy.manager.alerts.transport import DeliveryError, Sender
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS, NODES, SERVICES
+from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.model import features
@@ -36,7 +37,15 @@ from swarmpy.model.alerts import (
     check_receiver_url,
     mute_id,
 )
-from swarmpy.model.validate.alerts import MAX_CA_BYTES, check_headers, check_mute, check_receiver_scope, parse_mute_kind
+from swarmpy.model.mail import UNENCRYPTED, parse_mail_server
+from swarmpy.model.validate.alerts import (
+    MAX_CA_BYTES,
+    check_email_options,
+    check_headers,
+    check_mute,
+    check_receiver_scope,
+    parse_mute_kind,
+)
 from swarmpy.model.validate.names import check_config_or_secret_name
 from swarmpy.rpc.convert import to_proto
 from swarmpy.security.tls_client import client_context
@@ -45,7 +54,7 @@ from swarmpy.security.tls_client import client_context
 
 
 class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
-    """Serves the API for alert receivers (webhooks) and mutes.
+    """Serves the API for alert receivers and mutes.
 
     Args:
         last_outcome: returns the time of a receiver's last successful delivery, and its last error.
@@ -56,7 +65,7 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         store: ApiStore,
         clock: Clock,
         random_bytes: RandomBytes,
-        sender: WebhookSender,
+        sender: Sender,
         last_outcome: Callable[[str], tuple[float, str]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
@@ -67,14 +76,16 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
             raise invalid(f"unknown kind of alert receiver: use one of {', '.join(ReceiverKind)}")
         if request.name and (problems := list(check_config_or_secret_name("name", request.name, "receiver"))):
             raise InvalidSpecError(problems)
-        check_receiver_url(request.url)
         kind, receiver_id = ReceiverKind(request.kind), new_id(self._random_bytes)
+        url, sender = _checked_url_and_sender(kind, request)
         check_receiver_scope(kind, request.stacks, request.severities)
         check_headers(request.headers)
         if request.ca_pem:
-            await _check_ca(request.url, request.ca_pem)
+            await _check_ca(url, request.ca_pem)
 
         def change(tx: Transaction) -> str:
+            if kind is ReceiverKind.EMAIL:
+                require_feature_level(get_cluster(tx), "email receivers", features.EMAIL_RECEIVERS)
             if request.stacks or request.severities or request.headers or request.ca_pem:
                 require_feature_level(get_cluster(tx), "a receiver's options", features.RECEIVER_OPTIONS)
             if len(tx.all(ALERT_RECEIVERS)) >= MAX_RECEIVERS:
@@ -86,13 +97,15 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
                 id=receiver_id,
                 name=name,
                 kind=kind,
-                sealed_url=seal_url(tx, receiver_id, request.url, self._random_bytes),
+                sealed_url=seal_url(tx, receiver_id, url, self._random_bytes),
                 created_at=self._clock.now(),
                 stacks=tuple(sorted(set(request.stacks))),
                 severities=tuple(sorted(set(request.severities))),
                 header_names=tuple(sorted(request.headers)),
                 sealed_headers=seal_headers(tx, receiver_id, request.headers, self._random_bytes),
                 ca_pem=request.ca_pem,
+                recipients=tuple(dict.fromkeys(request.recipients)),
+                sender=sender,
             )
             return tx.create(ALERT_RECEIVERS, row).name
 
@@ -115,14 +128,13 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         receiver, cluster = _find(view, request.ref), get_cluster(view)
         message = None
         if receiver.kind is not ReceiverKind.HEARTBEAT:
-            message = sample_message(new_id(self._random_bytes), receiver.kind, cluster, self._clock.now())
+            message = sample_message(new_id(self._random_bytes), receiver, cluster, self._clock.now())
         try:
             reply = await self._sender.send(unseal_endpoint(cluster, receiver), message)
-        except WebhookDeliveryError as error:
+        except DeliveryError as error:
             detail = f"it replied: {error.body}" if error.body else "check its URL, and that every manager can reach it"
-            raise precondition(
-                f"the test of alert receiver {receiver.name} failed: {error.reason}; {detail}"
-            ) from error
+            reason = error.reason if receiver.kind is ReceiverKind.EMAIL else f"{error.reason}; {detail}"
+            raise precondition(f"the test of alert receiver {receiver.name} failed: {reason}") from error
         return pb.TestReceiverResponse(reply=reply)
 
     async def Mute(self, request: pb.MuteRequest, context: Any) -> pb.MuteResponse:
@@ -165,26 +177,40 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         return pb.ListMutesResponse(mutes=[cast(pb.AlertMute, to_proto(one)) for one in mutes if one.expires_at > now])
 
     def _status(self, receiver: AlertReceiver) -> ReceiverStatus:
-        alerts = self._store.view().find(ALERTS, "receiver_id", receiver.id)
+        queues = [alerts_in_queue(self._store.view(), receiver.id, recipient) for recipient in receiver.queues]
         last_success_at, last_error = self._last_outcome(receiver.id)
         return ReceiverStatus(
             id=receiver.id,
             name=receiver.name,
             kind=receiver.kind.value,
             created_at=receiver.created_at,
-            firing=sum(alert.is_firing for alert in alerts),
-            queued=sum(alert.queued_messages for alert in alerts),
+            firing=max(sum(alert.is_firing for alert in alerts) for alerts in queues),
+            queued=max(sum(alert.queued_messages for alert in alerts) for alerts in queues),
             last_success_at=last_success_at,
             last_error=last_error,
             stacks=receiver.stacks,
             severities=receiver.severities,
             header_names=receiver.header_names,
             has_ca=bool(receiver.ca_pem),
+            recipients=receiver.recipients,
         )
 
 
+def _checked_url_and_sender(kind: ReceiverKind, request: pb.AddReceiverRequest) -> tuple[str, str]:
+    if kind is ReceiverKind.EMAIL:
+        server = parse_mail_server(request.url)
+        check_email_options(server, request.recipients, request.sender, request.headers)
+        return server.url, request.sender or server.username
+    if request.recipients or request.sender:
+        raise invalid("only an email receiver has recipients and a sender: leave them out")
+    check_receiver_url(request.url)
+    return request.url, ""
+
+
 async def _check_ca(url: str, ca_pem: str) -> None:
-    if not url.lower().startswith("https:"):
+    if url.startswith(UNENCRYPTED):
+        raise invalid(f"a CA has no effect without TLS: leave out either {UNENCRYPTED}:// or the CA")
+    if url.lower().startswith("http:"):
         raise invalid("a CA has no effect on a plain HTTP URL: use https://, or leave out the CA")
     if len(ca_pem) > MAX_CA_BYTES or "PRIVATE KEY-----" in ca_pem:
         raise invalid(f"the CA must have only certificates, no private key, and at most {MAX_CA_BYTES} bytes")

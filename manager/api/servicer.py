@@ -44,7 +44,7 @@ from swarmpy.manager.api.watch import watch
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import SERVICES, TOKENS
+from swarmpy.manager.store.tables import ALERT_RECEIVERS, SERVICES, TOKENS
 from swarmpy.model.access import Role
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import ClusterSpec
@@ -428,6 +428,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         if not current_caller().may(Role.VIEWER, ""):  # a node's issue may name the ports and routes of any stack
             issues = [issue for issue in issues if issue.kind == "token" or view.get(SERVICES, issue.object_id)]
         issues = [issue for issue in issues if issue.kind != "token" or view.get(TOKENS, issue.object_id)]
+        issues = [issue for issue in issues if issue.kind != "receiver" or view.get(ALERT_RECEIVERS, issue.object_id)]
         issues = [issue_for(current_caller(), one, view.get(SERVICES, one.object_id)) for one in issues[:MAX_ISSUES]]
         return pb.ListIssuesResponse(issues=[cast(types.ClusterIssue, to_proto(issue)) for issue in issues])
 

@@ -1,4 +1,4 @@
-"""`swarmpy alert`: the cluster's current issues, the webhooks that are notified of them, and mutes."""
+"""`swarmpy alert`: the cluster's current issues, the receivers that are notified of them, and mutes."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, MAX_URL_LENGTH, AlertMute, MuteKind, ReceiverKind, ReceiverStatus
 from swarmpy.model.issues import ClusterIssue, Severity
+from swarmpy.model.mail import MAX_CREDENTIAL_BYTES
 from swarmpy.model.validate.alerts import MAX_CA_BYTES, MAX_HEADER_LENGTH, MAX_HEADERS
 from swarmpy.parsing.data import read_data, read_data_file
 from swarmpy.units import human_duration, parse_lifetime_s
@@ -34,14 +35,14 @@ COLUMNS: Final = {
     "LAST SUCCESS": "LastSuccess",
     "ERROR": "Error",
 }
-OPTION_COLUMNS: Final = {"STACKS": "Stacks", "SEVERITIES": "Severities", "HEADERS": "Headers"}
+OPTION_COLUMNS: Final = {"TO": "Recipients", "STACKS": "Stacks", "SEVERITIES": "Severities", "HEADERS": "Headers"}
 """Columns that are shown only if a receiver has a value for them."""
 MUTE_COLUMNS: Final = {"TYPE": "Type", "NAME": "Name", "ENDS": "Ends", "BY": "CreatedBy", "COMMENT": "Comment"}
 
 
 @click.group(cls=CommandGroup, synonyms={"create": "add"})
 def alert() -> None:
-    """Send alerts to webhooks when something goes wrong."""
+    """Send alerts to webhooks or by email when something goes wrong."""
 
 
 @alert.command()
@@ -49,8 +50,18 @@ def alert() -> None:
 @click.option(
     "--format", "format_", type=click.Choice(["json", "slack"]), help="The webhook's message format (default: json)."
 )
+@click.option("--email", "recipients", multiple=True, metavar="ADDRESS", help="Send the messages to this address.")
+@click.option(
+    "--smtp",
+    metavar="HOST[:PORT]",
+    help="The mail server (default port: 587). Prefix smtps:// for TLS without STARTTLS on a port other than 465, "
+    "or smtp+plain:// for no TLS.",
+)
+@click.option("--smtp-user", default="", metavar="NAME", help="Log in to the mail server as this user.")
+@click.option("--smtp-password", metavar="PASSWORD|@FILE|-", help="The password of --smtp-user.")
+@click.option("--from", "sender", default="", metavar="ADDRESS", help="The emails' sender (default: --smtp-user).")
 @click.option("--heartbeat", metavar="URL|@FILE|-", help="Request this URL every minute while there is a quorum.")
-@click.option("--name", default="", metavar="NAME", help="Name the receiver (default: webhook, slack or heartbeat).")
+@click.option("--name", default="", metavar="NAME", help="Name the receiver (default: its type).")
 @click.option(
     "--stack", "stacks", multiple=True, metavar="NAME", help="Send only this stack's alerts; shop-* is a prefix."
 )
@@ -71,6 +82,11 @@ def add(
     *,
     webhook: str | None,
     format_: str | None,
+    recipients: Sequence[str],
+    smtp: str | None,
+    smtp_user: str,
+    smtp_password: str | None,
+    sender: str,
     heartbeat: str | None,
     name: str,
     stacks: Sequence[str],
@@ -78,25 +94,32 @@ def add(
     headers: Sequence[str],
     ca_file: str | None,
 ) -> None:
-    """Add a webhook or a heartbeat URL, and print its name.
+    """Add a webhook, email addresses or a heartbeat URL as a receiver, and print its name.
 
-    The URL and the headers are stored like secrets. To keep them out of the shell's history, read them from a file with
-    @FILE or from standard input with -. --stack, --severity and --header can be repeated.
+    The URL, the headers and the password are stored like secrets. To keep them out of the shell's history, read them
+    from a file with @FILE or from standard input with -. --email, --stack, --severity and --header can be repeated.
     """
-    if (webhook is None) == (heartbeat is None):
-        raise usage_error("specify either --webhook or --heartbeat")
-    if heartbeat is not None and format_:
+    if [webhook is not None, bool(recipients), heartbeat is not None].count(True) != 1:
+        raise usage_error("specify one of --webhook, --email and --heartbeat")
+    if webhook is None and format_:
         raise usage_error("--format applies only to --webhook")
+    if recipients and (not smtp or headers):
+        raise usage_error("--email needs a mail server in --smtp, and takes no --header")
+    if not recipients and (smtp or smtp_user or smtp_password or sender):
+        raise usage_error("--smtp, --smtp-user, --smtp-password and --from apply only to --email")
     kind = ReceiverKind(format_ or "json") if heartbeat is None else ReceiverKind.HEARTBEAT
-    if (webhook, heartbeat, *headers).count("-") > 1:
+    if (webhook, heartbeat, smtp, smtp_password, *headers).count("-") > 1:
         raise usage_error("only one option can read standard input: use @FILE for the others")
-    url = _read_secret(session, webhook or heartbeat or "", 2 * MAX_URL_LENGTH)
+    url = _read_secret(session, webhook or heartbeat or smtp or "", 2 * MAX_URL_LENGTH)
+    password = _read_secret(session, smtp_password or "", 2 * MAX_CREDENTIAL_BYTES)
     parsed, ca_pem = _read_headers(session, headers), "" if ca_file is None else _read_ca(Path(ca_file))
 
     async def work(client: Client) -> str:
-        return await client.alerts.add(
-            url, kind, name=name, stacks=stacks, severities=severities, headers=parsed, ca_pem=ca_pem
-        )
+        common: dict[str, Any] = {"name": name, "stacks": stacks, "severities": severities, "ca_pem": ca_pem}
+        if not recipients:
+            return await client.alerts.add(url, kind, headers=parsed, **common)
+        to = [address.strip() for text in recipients for address in text.split(",")]
+        return await client.alerts.add_email(url, to, sender=sender, username=smtp_user, password=password, **common)
 
     session.echo(session.run(work))
 
@@ -259,6 +282,7 @@ def _row(receiver: ReceiverStatus, now: float) -> dict[str, Any]:
         "LastSuccess": format_ago(receiver.last_success_at, now) if receiver.last_success_at else "",
         "Error": receiver.last_error,
         "CreatedAt": format_ago(receiver.created_at, now),
+        "Recipients": ",".join(receiver.recipients),
         "Stacks": ",".join(receiver.stacks),
         "Severities": ",".join(receiver.severities),
         "Headers": ", ".join(f"{name}: <hidden>" for name in receiver.header_names),

@@ -12,20 +12,21 @@ from swarmpy.client.cluster import ClusterCalls
 from swarmpy.errors import precondition
 from swarmpy.model import features
 from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind, ReceiverStatus, check_receiver_url
-from swarmpy.model.validate.alerts import check_headers, check_mute
+from swarmpy.model.mail import parse_mail_server
+from swarmpy.model.validate.alerts import check_email_options, check_headers, check_mute
 from swarmpy.rpc.convert import from_proto
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.alerts_pb2_grpc import AlertsAsyncStub  # exists only in the type stubs
 
-_WEBHOOK_TIMEOUT_S: Final = 10.0
-"""How long the leader waits for a receiver."""
+_RECEIVER_TIMEOUT_S: Final = 60.0
+"""How long the leader waits for the slowest kind of receiver, a mail server."""
 
 
 class Alerts:
-    """The webhooks and heartbeat URLs that the leader notifies, and mutes (`client.alerts`).
+    """The webhooks, email addresses and heartbeat URLs that the leader notifies, and mutes (`client.alerts`).
 
-    URLs and the values of headers cannot be read back.
+    URLs, passwords and the values of headers cannot be read back.
     """
 
     def __init__(self, stub: AlertsAsyncStub, call: Caller, cluster: ClusterCalls | None = None) -> None:
@@ -56,7 +57,8 @@ class Alerts:
         check_receiver_url(url)
         check_headers(headers or {})
         if stacks or severities or headers or ca_pem:
-            await self._require_option_support(timeout_s)
+            what = "a receiver's stacks, severities, headers or CA"
+            await self._require_level(features.RECEIVER_OPTIONS, what, timeout_s)
         request = pb.AddReceiverRequest(
             request_id=self._call.request_id(),
             name=name,
@@ -69,19 +71,57 @@ class Alerts:
         )
         return (await self._call(self._stub.AddReceiver, request, timeout_s)).name
 
+    async def add_email(
+        self,
+        server: str,
+        recipients: Sequence[str],
+        *,
+        sender: str = "",
+        username: str = "",
+        password: str = "",
+        name: str = "",
+        stacks: Sequence[str] = (),
+        severities: Sequence[str] = (),
+        ca_pem: str = "",
+        timeout_s: float | None = None,
+    ) -> str:
+        """Add a receiver that gets its alerts by email, and return its name. The other arguments are those of `add`.
+
+        Args:
+            server: `HOST[:PORT]` for STARTTLS (by default on port 587) or for TLS on port 465, `smtps://HOST[:PORT]`
+                for TLS on any port, or `smtp+plain://HOST[:PORT]` for a relay without TLS and without a login.
+            sender: `ADDRESS` or `NAME <ADDRESS>`; by default the `username`.
+            password: stored like a secret.
+        """
+        parsed = parse_mail_server(server, username, password)
+        check_email_options(parsed, recipients, sender, {})
+        await self._require_level(features.EMAIL_RECEIVERS, "email receivers", timeout_s)
+        request = pb.AddReceiverRequest(
+            request_id=self._call.request_id(),
+            name=name,
+            kind=ReceiverKind.EMAIL,
+            url=parsed.url,
+            stacks=stacks,
+            severities=severities,
+            ca_pem=ca_pem,
+            recipients=recipients,
+            sender=sender,
+        )
+        return (await self._call(self._stub.AddReceiver, request, timeout_s)).name
+
     async def remove(self, ref: str, *, timeout_s: float | None = None) -> None:
         """Remove a receiver, by name or id, with its undelivered messages."""
         request = pb.RemoveReceiverRequest(request_id=self._call.request_id(), ref=ref)
         await self._call(self._stub.RemoveReceiver, request, timeout_s)
 
     async def test(self, ref: str, *, timeout_s: float | None = None) -> str:
-        """Have the leader send a test message or a heartbeat now. Return the reply's status and the start of its body.
+        """Have the leader send a test message or a heartbeat now. Return a short description of the reply.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, with the cause, if it was not delivered.
         """
         request = pb.TestReceiverRequest(request_id=self._call.request_id(), ref=ref)
-        timeout_s = timeout_s or self._call.timeout_s + _WEBHOOK_TIMEOUT_S
+        timeout_s = timeout_s or self._call.timeout_s + _RECEIVER_TIMEOUT_S
         return (await self._call(self._stub.TestReceiver, request, timeout_s)).reply
 
     async def list(self, *, timeout_s: float | None = None) -> list[ReceiverStatus]:
@@ -112,14 +152,9 @@ class Alerts:
         response = await self._call(self._stub.ListMutes, pb.ListMutesRequest(), timeout_s)
         return [from_proto(one, AlertMute) for one in response.mutes]
 
-    async def _require_option_support(self, timeout_s: float | None) -> None:
-        """Raise FAILED_PRECONDITION if a leader of an earlier release might store a receiver without its options."""
+    async def _require_level(self, level: int, what: str, timeout_s: float | None) -> None:
+        """Raise FAILED_PRECONDITION if the leader might be of an earlier release, which would ignore new fields."""
         if self._cluster is None:
-            raise precondition(
-                "a receiver's stacks, severities, headers and CA need a whole client: use `client.alerts`"
-            )
-        if (await self._cluster.get(timeout_s=timeout_s)).cluster.feature_level < features.RECEIVER_OPTIONS:
-            raise precondition(
-                "a manager of this cluster cannot store a receiver's stacks, severities, headers or CA yet: "
-                "upgrade all managers first"
-            )
+            raise precondition(f"storing {what} needs a whole client: use `client.alerts`")
+        if (await self._cluster.get(timeout_s=timeout_s)).cluster.feature_level < level:
+            raise precondition(f"a manager of this cluster cannot store {what} yet: upgrade all managers first")

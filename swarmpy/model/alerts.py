@@ -16,11 +16,12 @@ MAX_QUEUED_MESSAGES: Final = 500
 
 
 class ReceiverKind(enum.StrEnum):
-    """A webhook that gets alerts in one of two formats, or a URL that is requested while the cluster has a quorum."""
+    """A webhook in one of two formats, email, or a URL that is requested while the cluster has a quorum."""
 
     JSON = "json"
     SLACK = "slack"
     HEARTBEAT = "heartbeat"
+    EMAIL = "email"
 
 
 class AlertReceiver(Model, frozen=True):
@@ -28,6 +29,7 @@ class AlertReceiver(Model, frozen=True):
 
     `sealed_url` and `sealed_headers` (a JSON object) are encrypted with the cluster's `data_key`. `stacks` (patterns,
     as in a grant) and `severities` limit its alerts unless they are empty. `ca_pem` replaces the system's trusted CAs.
+    Only an email receiver has `recipients` and a `sender`. Its URL is that of a `MailServer`, with the login.
     """
 
     id: str
@@ -41,6 +43,13 @@ class AlertReceiver(Model, frozen=True):
     header_names: tuple[str, ...] = ()
     sealed_headers: bytes = b""
     ca_pem: str = ""
+    recipients: tuple[str, ...] = ()
+    sender: str = ""
+
+    @property
+    def queues(self) -> tuple[str, ...]:
+        """The `recipient` values of its alerts: each email address has its own alerts, and a webhook has only ""."""
+        return self.recipients or ("",)
 
     def covers(self, stack: str) -> bool:
         """Return whether it gets the alerts of a stack; an empty name stands for services outside any stack."""
@@ -52,7 +61,7 @@ class Alert(Model, frozen=True):
 
     The row is stored before the first message is sent and deleted after the second was delivered, so a new leader
     continues where the last one stopped. `issue` is as it was at the start. `start_revision` and `end_revision` order
-    the messages; the latter is 0 while the issue lasts.
+    the messages; the latter is 0 while the issue lasts. `recipient` is one of the receiver's `queues`.
     """
 
     id: str
@@ -64,6 +73,7 @@ class Alert(Model, frozen=True):
     is_start_sent: bool = False
     ended_at: float = 0.0
     end_revision: int = 0
+    recipient: str = ""
 
     @property
     def is_firing(self) -> bool:
@@ -80,6 +90,7 @@ class ReceiverStatus(Model, frozen=True):
 
     `firing` counts its alerts that have not ended, and `queued` its undelivered messages. `last_success_at` (a Unix
     time, or 0) and `last_error` (empty if the last attempt succeeded) cover only the current leader's attempts.
+    For an email receiver, both counts are the highest among its `recipients`.
     """
 
     id: str
@@ -94,6 +105,7 @@ class ReceiverStatus(Model, frozen=True):
     severities: tuple[str, ...] = ()
     header_names: tuple[str, ...] = ()
     has_ca: bool = False
+    recipients: tuple[str, ...] = ()
 
 
 class MuteKind(enum.StrEnum):

@@ -283,6 +283,9 @@ FAST_UPLOADS: Final = 11
 ADOPTION_ATTEMPTS: Final = 11
 """Minimum feature level for recording how far an adoption has come, so that the leader notices an abandoned one."""
 
+EMAIL_RECEIVERS: Final = 11
+"""Minimum feature level for receivers that get their alerts by email."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

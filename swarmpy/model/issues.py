@@ -73,6 +73,7 @@ class Condition(enum.StrEnum):
     IMAGE_VANISHED = "image_vanished"
     REGISTRY_LOGIN_REJECTED = "registry_login_rejected"
     TOKEN_EXPIRING = "token_expiring"
+    ALERTS_UNDELIVERED = "alerts_undelivered"
 
 
 class Remedy(Model, frozen=True):
@@ -93,12 +94,13 @@ class Remedy(Model, frozen=True):
 
 
 class ClusterIssue(Model, frozen=True):
-    """A current problem of one node, service, token, backup target, DNS zone or operation, or of the swarm.
+    """A current problem of one node, service, token, backup target, DNS zone, receiver or operation, or of the swarm.
 
     `key` identifies the issue for as long as it lasts. `kind` is the type of the object: `node`, `service`, `token`,
-    `target` for a backup target, `zone`, `operation` for one that concerns the whole cluster, or `swarm`. `object_id`
-    and `name` are the object's, and `stack` is a service's. `services` names those that an outage affects. `since` is
-    the Unix time at which the issue began, or 0 if unknown. Until the Unix time `muted_until`, it causes no alert.
+    `target` for a backup target, `zone`, `receiver`, `operation` for one that concerns the whole cluster, or `swarm`.
+    `object_id` and `name` are the object's, and `stack` is a service's. `services` names those that an outage affects.
+    `since` is the Unix time at which the issue began, or 0 if unknown. Until the Unix time `muted_until`, it causes no
+    alert.
 
     `summary`, `cause` and `fix` are plain text. `cause` may quote a task's output. `fix` puts commands in backticks.
     `remedies` has those commands that end the issue, as data, with the best first. It is empty if only a change outside

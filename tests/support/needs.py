@@ -147,6 +147,7 @@ NEEDS: Final = {
         ("dockerd", "docker-init", "docker-proxy"),
         includes=("containers", "iptables"),
     ),
+    "exim": _apt("exim4-daemon-light", "exim4"),
     "flask": _python_package("python3-flask", "flask"),
     "gunicorn": _apt("gunicorn", "gunicorn"),
     "haproxy": _apt("haproxy", "haproxy"),

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarmpy/api/v1/alerts.proto\x12\x0eswarmpy.api.v1\"\xe3\x01\n\x0eReceiverStatus\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x12\n\ncreated_at\x18\x04 \x01(\x01\x12\x0e\n\x06\x66iring\x18\x05 \x01(\x05\x12\x0e\n\x06queued\x18\x06 \x01(\x05\x12\x17\n\x0flast_success_at\x18\x07 \x01(\x01\x12\x12\n\nlast_error\x18\x08 \x01(\t\x12\x0e\n\x06stacks\x18\t \x03(\t\x12\x12\n\nseverities\x18\n \x03(\t\x12\x14\n\x0cheader_names\x18\x0b \x03(\t\x12\x0e\n\x06has_ca\x18\x0c \x01(\x08\"\xa0\x01\n\tAlertMute\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05stack\x18\x04 \x01(\t\x12\x12\n\nexpires_at\x18\x05 \x01(\x01\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\x12\n\ncreated_by\x18\x07 \x01(\t\x12\x12\n\ncreated_at\x18\x08 \x01(\x01\x12\x0f\n\x07version\x18\t \x01(\x03\"\xf7\x01\n\x12\x41\x64\x64ReceiverRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0b\n\x03url\x18\x04 \x01(\t\x12\x0e\n\x06stacks\x18\x05 \x03(\t\x12\x12\n\nseverities\x18\x06 \x03(\t\x12@\n\x07headers\x18\x07 \x03(\x0b\x32/.swarmpy.api.v1.AddReceiverRequest.HeadersEntry\x12\x0e\n\x06\x63\x61_pem\x18\x08 \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"#\n\x13\x41\x64\x64ReceiverResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x16\n\x14ListReceiversRequest\"J\n\x15ListReceiversResponse\x12\x31\n\treceivers\x18\x01 \x03(\x0b\x32\x1e.swarmpy.api.v1.ReceiverStatus\"8\n\x15RemoveReceiverRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0b\n\x03ref\x18\x02 \x01(\t\"\x18\n\x16RemoveReceiverResponse\"6\n\x13TestReceiverRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0b\n\x03ref\x18\x02 \x01(\t\"%\n\x14TestReceiverResponse\x12\r\n\x05reply\x18\x01 \x01(\t\"b\n\x0bMuteRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x12\n\nduration_s\x18\x04 \x01(\x01\x12\x0f\n\x07\x63omment\x18\x05 \x01(\t\"7\n\x0cMuteResponse\x12\'\n\x04mute\x18\x01 \x01(\x0b\x32\x19.swarmpy.api.v1.AlertMute\"?\n\rUnmuteRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"\x10\n\x0eUnmuteResponse\"\x12\n\x10ListMutesRequest\"=\n\x11ListMutesResponse\x12(\n\x05mutes\x18\x01 \x03(\x0b\x32\x19.swarmpy.api.v1.AlertMute2\xd8\x04\n\x06\x41lerts\x12V\n\x0b\x41\x64\x64Receiver\x12\".swarmpy.api.v1.AddReceiverRequest\x1a#.swarmpy.api.v1.AddReceiverResponse\x12\\\n\rListReceivers\x12$.swarmpy.api.v1.ListReceiversRequest\x1a%.swarmpy.api.v1.ListReceiversResponse\x12_\n\x0eRemoveReceiver\x12%.swarmpy.api.v1.RemoveReceiverRequest\x1a&.swarmpy.api.v1.RemoveReceiverResponse\x12Y\n\x0cTestReceiver\x12#.swarmpy.api.v1.TestReceiverRequest\x1a$.swarmpy.api.v1.TestReceiverResponse\x12\x41\n\x04Mute\x12\x1b.swarmpy.api.v1.MuteRequest\x1a\x1c.swarmpy.api.v1.MuteResponse\x12G\n\x06Unmute\x12\x1d.swarmpy.api.v1.UnmuteRequest\x1a\x1e.swarmpy.api.v1.UnmuteResponse\x12P\n\tListMutes\x12 .swarmpy.api.v1.ListMutesRequest\x1a!.swarmpy.api.v1.ListMutesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarmpy/api/v1/alerts.proto\x12\x0eswarmpy.api.v1\"\xf7\x01\n\x0eReceiverStatus\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x12\n\ncreated_at\x18\x04 \x01(\x01\x12\x0e\n\x06\x66iring\x18\x05 \x01(\x05\x12\x0e\n\x06queued\x18\x06 \x01(\x05\x12\x17\n\x0flast_success_at\x18\x07 \x01(\x01\x12\x12\n\nlast_error\x18\x08 \x01(\t\x12\x0e\n\x06stacks\x18\t \x03(\t\x12\x12\n\nseverities\x18\n \x03(\t\x12\x14\n\x0cheader_names\x18\x0b \x03(\t\x12\x0e\n\x06has_ca\x18\x0c \x01(\x08\x12\x12\n\nrecipients\x18\r \x03(\t\"\xa0\x01\n\tAlertMute\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05stack\x18\x04 \x01(\t\x12\x12\n\nexpires_at\x18\x05 \x01(\x01\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\x12\n\ncreated_by\x18\x07 \x01(\t\x12\x12\n\ncreated_at\x18\x08 \x01(\x01\x12\x0f\n\x07version\x18\t \x01(\x03\"\x9b\x02\n\x12\x41\x64\x64ReceiverRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0b\n\x03url\x18\x04 \x01(\t\x12\x0e\n\x06stacks\x18\x05 \x03(\t\x12\x12\n\nseverities\x18\x06 \x03(\t\x12@\n\x07headers\x18\x07 \x03(\x0b\x32/.swarmpy.api.v1.AddReceiverRequest.HeadersEntry\x12\x0e\n\x06\x63\x61_pem\x18\x08 \x01(\t\x12\x12\n\nrecipients\x18\t \x03(\t\x12\x0e\n\x06sender\x18\n \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"#\n\x13\x41\x64\x64ReceiverResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x16\n\x14ListReceiversRequest\"J\n\x15ListReceiversResponse\x12\x31\n\treceivers\x18\x01 \x03(\x0b\x32\x1e.swarmpy.api.v1.ReceiverStatus\"8\n\x15RemoveReceiverRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0b\n\x03ref\x18\x02 \x01(\t\"\x18\n\x16RemoveReceiverResponse\"6\n\x13TestReceiverRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0b\n\x03ref\x18\x02 \x01(\t\"%\n\x14TestReceiverResponse\x12\r\n\x05reply\x18\x01 \x01(\t\"b\n\x0bMuteRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x12\n\nduration_s\x18\x04 \x01(\x01\x12\x0f\n\x07\x63omment\x18\x05 \x01(\t\"7\n\x0cMuteResponse\x12\'\n\x04mute\x18\x01 \x01(\x0b\x32\x19.swarmpy.api.v1.AlertMute\"?\n\rUnmuteRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"\x10\n\x0eUnmuteResponse\"\x12\n\x10ListMutesRequest\"=\n\x11ListMutesResponse\x12(\n\x05mutes\x18\x01 \x03(\x0b\x32\x19.swarmpy.api.v1.AlertMute2\xd8\x04\n\x06\x41lerts\x12V\n\x0b\x41\x64\x64Receiver\x12\".swarmpy.api.v1.AddReceiverRequest\x1a#.swarmpy.api.v1.AddReceiverResponse\x12\\\n\rListReceivers\x12$.swarmpy.api.v1.ListReceiversRequest\x1a%.swarmpy.api.v1.ListReceiversResponse\x12_\n\x0eRemoveReceiver\x12%.swarmpy.api.v1.RemoveReceiverRequest\x1a&.swarmpy.api.v1.RemoveReceiverResponse\x12Y\n\x0cTestReceiver\x12#.swarmpy.api.v1.TestReceiverRequest\x1a$.swarmpy.api.v1.TestReceiverResponse\x12\x41\n\x04Mute\x12\x1b.swarmpy.api.v1.MuteRequest\x1a\x1c.swarmpy.api.v1.MuteResponse\x12G\n\x06Unmute\x12\x1d.swarmpy.api.v1.UnmuteRequest\x1a\x1e.swarmpy.api.v1.UnmuteResponse\x12P\n\tListMutes\x12 .swarmpy.api.v1.ListMutesRequest\x1a!.swarmpy.api.v1.ListMutesResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,39 +34,39 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ADDRECEIVERREQUEST_HEADERSENTRY']._loaded_options = None
   _globals['_ADDRECEIVERREQUEST_HEADERSENTRY']._serialized_options = b'8\001'
   _globals['_RECEIVERSTATUS']._serialized_start=48
-  _globals['_RECEIVERSTATUS']._serialized_end=275
-  _globals['_ALERTMUTE']._serialized_start=278
-  _globals['_ALERTMUTE']._serialized_end=438
-  _globals['_ADDRECEIVERREQUEST']._serialized_start=441
-  _globals['_ADDRECEIVERREQUEST']._serialized_end=688
-  _globals['_ADDRECEIVERREQUEST_HEADERSENTRY']._serialized_start=642
-  _globals['_ADDRECEIVERREQUEST_HEADERSENTRY']._serialized_end=688
-  _globals['_ADDRECEIVERRESPONSE']._serialized_start=690
-  _globals['_ADDRECEIVERRESPONSE']._serialized_end=725
-  _globals['_LISTRECEIVERSREQUEST']._serialized_start=727
-  _globals['_LISTRECEIVERSREQUEST']._serialized_end=749
-  _globals['_LISTRECEIVERSRESPONSE']._serialized_start=751
-  _globals['_LISTRECEIVERSRESPONSE']._serialized_end=825
-  _globals['_REMOVERECEIVERREQUEST']._serialized_start=827
-  _globals['_REMOVERECEIVERREQUEST']._serialized_end=883
-  _globals['_REMOVERECEIVERRESPONSE']._serialized_start=885
-  _globals['_REMOVERECEIVERRESPONSE']._serialized_end=909
-  _globals['_TESTRECEIVERREQUEST']._serialized_start=911
-  _globals['_TESTRECEIVERREQUEST']._serialized_end=965
-  _globals['_TESTRECEIVERRESPONSE']._serialized_start=967
-  _globals['_TESTRECEIVERRESPONSE']._serialized_end=1004
-  _globals['_MUTEREQUEST']._serialized_start=1006
-  _globals['_MUTEREQUEST']._serialized_end=1104
-  _globals['_MUTERESPONSE']._serialized_start=1106
-  _globals['_MUTERESPONSE']._serialized_end=1161
-  _globals['_UNMUTEREQUEST']._serialized_start=1163
-  _globals['_UNMUTEREQUEST']._serialized_end=1226
-  _globals['_UNMUTERESPONSE']._serialized_start=1228
-  _globals['_UNMUTERESPONSE']._serialized_end=1244
-  _globals['_LISTMUTESREQUEST']._serialized_start=1246
-  _globals['_LISTMUTESREQUEST']._serialized_end=1264
-  _globals['_LISTMUTESRESPONSE']._serialized_start=1266
-  _globals['_LISTMUTESRESPONSE']._serialized_end=1327
-  _globals['_ALERTS']._serialized_start=1330
-  _globals['_ALERTS']._serialized_end=1930
+  _globals['_RECEIVERSTATUS']._serialized_end=295
+  _globals['_ALERTMUTE']._serialized_start=298
+  _globals['_ALERTMUTE']._serialized_end=458
+  _globals['_ADDRECEIVERREQUEST']._serialized_start=461
+  _globals['_ADDRECEIVERREQUEST']._serialized_end=744
+  _globals['_ADDRECEIVERREQUEST_HEADERSENTRY']._serialized_start=698
+  _globals['_ADDRECEIVERREQUEST_HEADERSENTRY']._serialized_end=744
+  _globals['_ADDRECEIVERRESPONSE']._serialized_start=746
+  _globals['_ADDRECEIVERRESPONSE']._serialized_end=781
+  _globals['_LISTRECEIVERSREQUEST']._serialized_start=783
+  _globals['_LISTRECEIVERSREQUEST']._serialized_end=805
+  _globals['_LISTRECEIVERSRESPONSE']._serialized_start=807
+  _globals['_LISTRECEIVERSRESPONSE']._serialized_end=881
+  _globals['_REMOVERECEIVERREQUEST']._serialized_start=883
+  _globals['_REMOVERECEIVERREQUEST']._serialized_end=939
+  _globals['_REMOVERECEIVERRESPONSE']._serialized_start=941
+  _globals['_REMOVERECEIVERRESPONSE']._serialized_end=965
+  _globals['_TESTRECEIVERREQUEST']._serialized_start=967
+  _globals['_TESTRECEIVERREQUEST']._serialized_end=1021
+  _globals['_TESTRECEIVERRESPONSE']._serialized_start=1023
+  _globals['_TESTRECEIVERRESPONSE']._serialized_end=1060
+  _globals['_MUTEREQUEST']._serialized_start=1062
+  _globals['_MUTEREQUEST']._serialized_end=1160
+  _globals['_MUTERESPONSE']._serialized_start=1162
+  _globals['_MUTERESPONSE']._serialized_end=1217
+  _globals['_UNMUTEREQUEST']._serialized_start=1219
+  _globals['_UNMUTEREQUEST']._serialized_end=1282
+  _globals['_UNMUTERESPONSE']._serialized_start=1284
+  _globals['_UNMUTERESPONSE']._serialized_end=1300
+  _globals['_LISTMUTESREQUEST']._serialized_start=1302
+  _globals['_LISTMUTESREQUEST']._serialized_end=1320
+  _globals['_LISTMUTESRESPONSE']._serialized_start=1322
+  _globals['_LISTMUTESRESPONSE']._serialized_end=1383
+  _globals['_ALERTS']._serialized_start=1386
+  _globals['_ALERTS']._serialized_end=1986
 # @@protoc_insertion_point(module_scope)

@@ -34,6 +34,7 @@ class ReceiverStatus(_message.Message):
     SEVERITIES_FIELD_NUMBER: _builtins.int
     HEADER_NAMES_FIELD_NUMBER: _builtins.int
     HAS_CA_FIELD_NUMBER: _builtins.int
+    RECIPIENTS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     kind: _builtins.str
@@ -51,6 +52,8 @@ class ReceiverStatus(_message.Message):
     def severities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def header_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def recipients(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -66,10 +69,11 @@ class ReceiverStatus(_message.Message):
         severities: _abc.Iterable[_builtins.str] | None = ...,
         header_names: _abc.Iterable[_builtins.str] | None = ...,
         has_ca: _builtins.bool = ...,
+        recipients: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "firing", b"firing", "has_ca", b"has_ca", "header_names", b"header_names", "id", b"id", "kind", b"kind", "last_error", b"last_error", "last_success_at", b"last_success_at", "name", b"name", "queued", b"queued", "severities", b"severities", "stacks", b"stacks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "firing", b"firing", "has_ca", b"has_ca", "header_names", b"header_names", "id", b"id", "kind", b"kind", "last_error", b"last_error", "last_success_at", b"last_success_at", "name", b"name", "queued", b"queued", "recipients", b"recipients", "severities", b"severities", "stacks", b"stacks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -152,13 +156,18 @@ class AddReceiverRequest(_message.Message):
     SEVERITIES_FIELD_NUMBER: _builtins.int
     HEADERS_FIELD_NUMBER: _builtins.int
     CA_PEM_FIELD_NUMBER: _builtins.int
+    RECIPIENTS_FIELD_NUMBER: _builtins.int
+    SENDER_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     """empty: derived from the kind"""
     kind: _builtins.str
-    """json, slack or heartbeat"""
+    """json, slack, heartbeat or email"""
     url: _builtins.str
+    """for email: the mail server's, with the login"""
     ca_pem: _builtins.str
+    sender: _builtins.str
+    """empty: the login's user"""
     @_builtins.property
     def stacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """A manager below feature level 8 ignores the rest, so a client must check the level first."""
@@ -167,6 +176,10 @@ class AddReceiverRequest(_message.Message):
     def severities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def recipients(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only for email, which needs feature level 11."""
+
     def __init__(
         self,
         *,
@@ -178,10 +191,12 @@ class AddReceiverRequest(_message.Message):
         severities: _abc.Iterable[_builtins.str] | None = ...,
         headers: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         ca_pem: _builtins.str = ...,
+        recipients: _abc.Iterable[_builtins.str] | None = ...,
+        sender: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "headers", b"headers", "kind", b"kind", "name", b"name", "request_id", b"request_id", "severities", b"severities", "stacks", b"stacks", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "headers", b"headers", "kind", b"kind", "name", b"name", "recipients", b"recipients", "request_id", b"request_id", "sender", b"sender", "severities", b"severities", "stacks", b"stacks", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

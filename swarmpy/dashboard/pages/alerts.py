@@ -27,7 +27,7 @@ def alert_settings(view: PageContext) -> Page:
         "max_alerts": MAX_ALERTS,
         "recent": event_rows(view, sent[:MAX_ALERTS]),
         "receivers": receivers,
-        "receiver_kinds": tuple(ReceiverKind),
+        "receiver_kinds": tuple(kind for kind in ReceiverKind if kind is not ReceiverKind.EMAIL),
         "severities": tuple(Severity),
         "mutes": mutes,
         "shown": view.paginate(mutes.value or ()),

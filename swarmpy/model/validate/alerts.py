@@ -9,6 +9,7 @@ from typing import Final
 from swarmpy.errors import invalid
 from swarmpy.model.alerts import MuteKind, ReceiverKind
 from swarmpy.model.issues import Severity
+from swarmpy.model.mail import MailServer, check_recipients, is_mail_address, parse_sender
 from swarmpy.model.validate.access import check_stack_patterns
 
 MAX_HEADERS: Final = 16
@@ -29,6 +30,16 @@ def check_receiver_scope(kind: ReceiverKind, stacks: Sequence[str], severities: 
     for severity in severities:
         if severity not in tuple(Severity):
             raise invalid(f"unknown severity {severity[:80]!r}: use {' or '.join(Severity)}")
+
+
+def check_email_options(server: MailServer, recipients: Sequence[str], sender: str, headers: Mapping[str, str]) -> None:
+    """Raise INVALID_ARGUMENT unless an email receiver can have these. Without a sender, the login's user is used."""
+    if headers:
+        raise invalid("headers apply only to webhooks and heartbeats: leave them out")
+    if not sender and not is_mail_address(server.username):
+        raise invalid("the emails need a sender: give an address with --from")
+    parse_sender(sender or server.username)
+    check_recipients(recipients)
 
 
 def check_headers(headers: Mapping[str, str]) -> None:

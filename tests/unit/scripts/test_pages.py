@@ -41,7 +41,7 @@ def test_every_page_with_commands_is_typed() -> None:
     assert typed == {
         "README.md",
         *(f"docs/guide/{page}.md" for page in (*GUIDE_PAGES, "from-compose", "whole-server", "ci")),
-        *(f"docs/reference/{page}.md" for page in (*PAGES, "alerts", "recovery", "managers")),
+        *(f"docs/reference/{page}.md" for page in (*PAGES, "alerts", "email-alerts", "recovery", "managers")),
     }
 
 

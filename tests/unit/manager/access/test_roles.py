@@ -13,11 +13,14 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, TOKENS
+from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, TOKENS
+from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
 from swarmpy.model.config import ConfigSpec
+from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import Node, UnservedPort
 from swarmpy.model.release import ReleasePolicy, UpdateHook
@@ -396,6 +399,15 @@ async def test_issues_are_those_of_the_callers_stacks(api):
     for stack in ("blog", "shop"):
         await deploy(api, replace(image_spec(stack), routes=(RouteSpec(host=f"{stack}.example", port=80),)))
     assert {issue.name for issue in await (await api.user(grant("viewer", "shop"))).cluster.issues()} == {"shop_web"}
+
+
+async def test_only_admins_see_why_a_receiver_fails(api, monkeypatch):
+    monkeypatch.setattr("tests.support.api.find_issues", partial(find_issues, delivery_errors={"r": "550 who is anna"}))
+    issue = ClusterIssue("key", "warning", "node", "n1", "node1", "node node1 is down")
+    await put(api.store, ALERT_RECEIVERS, AlertReceiver("r", "email", ReceiverKind.EMAIL, b""))
+    await put(api.store, ALERTS, Alert("a", "r", issue, started_at=api.clock.now() - 60))
+    for client, count in ((api.admin, 1), (await api.user(grant("deployer", "*")), 0)):
+        assert [issue.cause for issue in await client.cluster.issues()].count("550 who is anna") == count
 
 
 async def test_a_node_reports_only_the_unserved_ports_of_visible_services(api):

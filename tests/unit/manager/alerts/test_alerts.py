@@ -16,7 +16,7 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.alerts.delivery import AlertDelivery
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
 from swarmpy.manager.alerts.loop import AlertLoop
-from swarmpy.manager.alerts.webhook import WebhookDeliveryError
+from swarmpy.manager.alerts.transport import DeliveryError
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS, CLUSTERS, NODES, SERVICES, TASKS
@@ -45,6 +45,7 @@ class Rig:
         self.store, self.log, self.clock = store, log, FakeClock()
         self.attempts, self.failures, self.hanging, self.disks, self.has_quorum = [], [], set(), {}, True
         self.loops, self.endpoints = {}, {}
+        self.delivery = AlertDelivery(store, self.clock, self, self._read_barrier, self.loops)
         self.loop = AlertLoop(
             store,
             self.clock,
@@ -57,8 +58,8 @@ class Rig:
             dict,
             dict,
             dict,
+            self.delivery.errors,
         )
-        self.delivery = AlertDelivery(store, self.clock, self, self._read_barrier, self.loops)
         self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.delivery.last_outcome)
 
     async def send(self, endpoint, message):
@@ -173,7 +174,7 @@ async def test_a_disk_alert_ends_only_when_usage_is_known_to_be_low(rig):
 
 async def test_failures_are_retried_with_backoff_and_messages_stay_in_order(rig):
     await rig.add()
-    rig.failures = [WebhookDeliveryError("HTTP status 503")] * 8
+    rig.failures = [DeliveryError("HTTP status 503")] * 8
     async with rig.leading():
         for node in (DOWN, UP, DOWN):
             await rig.set_node(node, for_s=10)
@@ -188,7 +189,7 @@ async def test_failures_are_retried_with_backoff_and_messages_stay_in_order(rig)
 
 async def test_slack_gets_a_message_a_second_and_the_pause_that_it_asks_for(rig):
     await rig.add(kind="slack")
-    rig.failures = [WebhookDeliveryError("HTTP status 429", retry_after_s=delay_s) for delay_s in (30, 1e9)]
+    rig.failures = [DeliveryError("HTTP status 429", retry_after_s=delay_s) for delay_s in (30, 1e9)]
     await put(rig.store, NODES, *(replace(DOWN, id=f"n{n}") for n in range(3)))
     async with rig.leading():
         await rig.clock.advance(400)
@@ -204,7 +205,7 @@ async def test_quoted_text_mentions_no_one_in_a_chat(rig):
 
 async def test_a_rejected_message_does_not_block_the_next(rig):
     await rig.add()
-    rig.failures = [WebhookDeliveryError("HTTP status 400", is_permanent=True)]
+    rig.failures = [DeliveryError("HTTP status 400", is_permanent=True)]
     async with rig.leading():
         await rig.set_node(DOWN, for_s=10)
         assert "was dropped" in (await rig.status()).last_error
@@ -214,7 +215,7 @@ async def test_a_rejected_message_does_not_block_the_next(rig):
 
 async def test_a_failed_write_does_not_repeat_the_message(rig):
     await rig.add()
-    rig.failures = [WebhookDeliveryError("HTTP status 503")]
+    rig.failures = [DeliveryError("HTTP status 503")]
     await put(rig.store, NODES, DOWN)
     async with rig.leading():
         rig.log.hold = True

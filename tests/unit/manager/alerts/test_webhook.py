@@ -9,7 +9,8 @@ from urllib.parse import quote
 import pytest
 
 from swarmpy.manager.alerts.messages import WebhookMessage
-from swarmpy.manager.alerts.webhook import HttpWebhookSender, WebhookDeliveryError, WebhookEndpoint
+from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
+from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from swarmpy.security.tls_server import server_context
 from tests.support.ports import free_port
@@ -19,8 +20,8 @@ MESSAGE = WebhookMessage("m1", b'{"a": 1}')
 
 
 async def failure(url, sender=None):
-    with pytest.raises(WebhookDeliveryError) as caught:
-        await (sender or HttpWebhookSender({})).send(WebhookEndpoint(url), MESSAGE)
+    with pytest.raises(DeliveryError) as caught:
+        await (sender or HttpWebhookSender({})).send(Endpoint(url), MESSAGE)
     assert "127.0.0.1" not in caught.value.reason
     assert "token" not in caught.value.reason
     return caught.value
@@ -28,8 +29,8 @@ async def failure(url, sender=None):
 
 async def test_a_message_is_posted_with_its_id_and_a_heartbeat_is_a_get():
     async with webhook_server() as server:
-        await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/hook?sig=a%2Fb"), MESSAGE)
-        await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/204"), None)
+        await HttpWebhookSender({}).send(Endpoint(f"{server.url}/hook?sig=a%2Fb"), MESSAGE)
+        await HttpWebhookSender({}).send(Endpoint(f"{server.url}/204"), None)
     (post, body), (get, _) = server.requests
     assert (post.method, post.raw_path, body) == ("POST", "/hook?sig=a%2Fb", {"a": 1})
     assert (post.headers["Idempotency-Key"], get.method) == ("m1", "GET")
@@ -46,9 +47,9 @@ async def test_any_status_but_2xx_is_a_failure(status, is_permanent):
 @pytest.mark.parametrize("body", ["OK (not found)", "OK (rate limited)", '{"ok":false,"msg":"token"}'])
 async def test_a_heartbeat_that_the_monitor_ignores_is_a_failure(body):
     async with webhook_server() as server:
-        await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/?body=OK{'.' * 1000}"), None)
-        with pytest.raises(WebhookDeliveryError, match=r"^the monitor ignored the heartbeat \([a-z ]+\)$"):
-            await HttpWebhookSender({}).send(WebhookEndpoint(f"{server.url}/?body={quote(body)}"), None)
+        await HttpWebhookSender({}).send(Endpoint(f"{server.url}/?body=OK{'.' * 1000}"), None)
+        with pytest.raises(DeliveryError, match=r"^the monitor ignored the heartbeat \([a-z ]+\)$"):
+            await HttpWebhookSender({}).send(Endpoint(f"{server.url}/?body={quote(body)}"), None)
 
 
 @pytest.mark.parametrize(("header", "delay_s"), [("30", 30), ("soon", 0)])
@@ -79,9 +80,9 @@ async def test_headers_are_sent_and_a_reply_is_quoted_without_them():
     echo = quote("\x1b[1mno such key hunter2-hunter2\nat /400/secret-path")
     async with webhook_server() as server:
         sender = HttpWebhookSender({})
-        assert await sender.send(WebhookEndpoint(f"{server.url}/?body=ok"), MESSAGE) == "HTTP status 200: ok"
-        with pytest.raises(WebhookDeliveryError) as caught:
-            await sender.send(WebhookEndpoint(f"{server.url}/400/secret-path?body={echo}", headers), MESSAGE)
+        assert await sender.send(Endpoint(f"{server.url}/?body=ok"), MESSAGE) == "HTTP status 200: ok"
+        with pytest.raises(DeliveryError) as caught:
+            await sender.send(Endpoint(f"{server.url}/400/secret-path?body={echo}", headers), MESSAGE)
     assert (caught.value.reason, caught.value.body) == ("HTTP status 400", "no such key <hidden> at /400/<hidden>")
     request, _ = server.requests[-1]
     assert {name: request.headers.getall(name) for name in headers} == {k: [v] for k, v in headers.items()}
@@ -93,7 +94,7 @@ async def test_a_private_ca_is_trusted_only_if_it_is_given():
     async with webhook_server(server_context(certificate.chain_pem + certificate.key_pem)) as server:
         sender = HttpWebhookSender({})
         for ca_pem in ("", other.cert_pem.decode()):
-            with pytest.raises(WebhookDeliveryError, match="not trusted"):
-                await sender.send(WebhookEndpoint(server.url, ca_pem=ca_pem), MESSAGE)
-        await sender.send(WebhookEndpoint(server.url, ca_pem=root.cert_pem.decode()), MESSAGE)
+            with pytest.raises(DeliveryError, match="not trusted"):
+                await sender.send(Endpoint(server.url, ca_pem=ca_pem), MESSAGE)
+        await sender.send(Endpoint(server.url, ca_pem=root.cert_pem.decode()), MESSAGE)
     assert len(server.requests) == 1
