@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from swarmpy.cli.output.port_errors import port_errors_by_node
+from swarmpy.cli.service.next_run import describe_next_run, timezone_note
 from swarmpy.cli.session import Session
-from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.states import TaskState, enum_name
 
 if TYPE_CHECKING:
@@ -47,6 +47,8 @@ def submit_change(
         service = written.service
         for warning in written.warnings:
             session.warn(f"Warning: {warning}")
+        if note := timezone_note(service.spec, is_from_file=False):
+            session.warn(note)
         session.echo(accepted_line(service))
         if not detach:
             session.out.flush()
@@ -66,8 +68,8 @@ async def wait_for_convergence(
     from swarmpy.client.completion import run_to_wait_for
     from swarmpy.client.waiting import service_wait_type
 
-    if service.timetable.next_at and not run_to_wait_for(service):
-        session.echo(f"next run at {format_timestamp(service.timetable.next_at)}")
+    if service.spec.mode.schedule is not None and service.timetable.next_at and not run_to_wait_for(service):
+        session.echo(describe_next_run(service.spec.mode.schedule, service.timetable.next_at))
         return
     monitor_s = (service.rollback_policy if rollback else service.update_policy).monitor_s
     with session.if_interrupted(background_note([service])), StatusBoard(session, quiet=quiet) as board:

@@ -16,7 +16,7 @@ from swarmpy.cli.stack.follower import DeployFollower
 from swarmpy.cli.stack.kept_images import KeptImages
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, unused_networks
 from swarmpy.cli.stack.preparation import drop_disallowed_settings, keep_deployed_protection
-from swarmpy.cli.stack.report import DeployOutcome, conclude, repeat_unset_variables
+from swarmpy.cli.stack.report import DeployOutcome, conclude, print_next_runs, repeat_unset_variables
 from swarmpy.cli.stack.state import fetch_stack_state, take_ticket
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploy_run import DesiredService, StackObject
@@ -77,6 +77,7 @@ class DeployCommand:
             self._board.close()
             if self._steps:
                 repeat_unset_variables(session, request)
+        print_next_runs(self._board, [service.spec for service in self._services])
         if summary:
             self._board.note(summary)
         for warning in warnings:

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarmpy.cli.rollout.status import format_seconds
 from swarmpy.cli.rollout.urls import find_urls, route_warnings
+from swarmpy.cli.service.next_run import describe_next_run, timezone_note
 from swarmpy.cli.service.wait import print_next_step, print_warnings
+from swarmpy.model.schedule import next_run_after
 from swarmpy.shipping.git import SUBJECT, read_commit_field
 from swarmpy.stack.warning_format import join_words
 
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
     from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
 
 _MAX_URLS: Final = 3
 
@@ -60,6 +63,15 @@ async def _summarize(board: StatusBoard, client: Client, stack: str, outcome: De
     shown = [*urls[:_MAX_URLS], f"and {len(urls) - _MAX_URLS} more"] if len(urls) > _MAX_URLS else urls
     line = f"Deployed {what} in {format_seconds(board.elapsed_s)}"
     return f"{line}: {' '.join(shown)}" if shown else line
+
+
+def print_next_runs(board: StatusBoard, specs: Sequence[ServiceSpec]) -> None:
+    """Print when each scheduled job runs next, and in which time zone."""
+    for spec in specs:
+        if (schedule := spec.mode.schedule) is not None:
+            board.note(f"{spec.name}: {describe_next_run(schedule, next_run_after(schedule, board.session.now()))}")
+            if note := timezone_note(spec, is_from_file=True):
+                board.session.warn(note)
 
 
 def repeat_unset_variables(session: Session, request: DeployRequest) -> None:
