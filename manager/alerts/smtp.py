@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import io
 import os
 import smtplib
 import socket
@@ -27,6 +28,7 @@ REFUSED_RETRY_S: Final = 300.0
 """The delay after a 5xx reply. Servers ban an address that fails to log in a few times within ten minutes."""
 _ADDRESS_TIMEOUT_S: Final = 5.0
 _QUIT_TIMEOUT_S: Final = 2.0
+_MAX_REPLY_LINES: Final = 1000
 
 
 async def send_mail(endpoint: Endpoint, message: MailMessage, timeout_s: float = SESSION_TIMEOUT_S) -> str:
@@ -55,6 +57,16 @@ def _connect(server: MailServer) -> socket.socket:
     except ExceptionGroup as group:
         # A blocked port times out. The host's other addresses may fail only because this node has no IPv6.
         raise max(group.exceptions, key=lambda error: isinstance(error, TimeoutError)) from None
+
+
+class _ReplyReader(io.BufferedReader):
+    """Ends after `_MAX_REPLY_LINES`. smtplib limits the length of a line, but would store any number of them."""
+
+    _lines = 0
+
+    def readline(self, size: int | None = -1, /) -> bytes:
+        self._lines += 1
+        return super().readline(size) if self._lines <= _MAX_REPLY_LINES else b""
 
 
 class _Session:
@@ -100,6 +112,7 @@ class _Session:
         self._smtp.close()
         copy = self._connection.dup()
         self._smtp.sock = self._tls.wrap_socket(copy, server_hostname=self._server.host) if with_tls else copy
+        self._smtp.file = _ReplyReader(self._smtp.sock.makefile("rb", buffering=0))
 
     def _log_in(self) -> None:
         """Make one attempt. `SMTP.login` would try each mechanism, and cannot send a password that is not ASCII."""

@@ -84,7 +84,7 @@ async def test_a_refusal_has_the_reply_and_only_rejected_content_is_given_up(exi
 async def test_an_alert_outlasts_an_outage_and_greylisting(exim):
     async with Cluster() as cluster:
         node = cluster.manager
-        await node.cli("user", "create", "--role", "viewer", "anna")  # starts the audit log
+        await node.cli("user", "create", "--role", "admin", "anna")  # starts the audit log
         options = ("--smtp", exim.address(), "--smtp-user", USER, "--smtp-password", "-", "--ca-file", exim.ca_file)
         recipients = ("--email", "ops@example.test,new@example.test", "--from", f"Schwärm, prod <{USER}>")
         added = await node.cli("alert", "add", *recipients, *map(str, options), stdin=f"{PASSWORD}\n".encode())

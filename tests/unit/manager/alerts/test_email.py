@@ -7,7 +7,7 @@ import email
 import email.policy
 import itertools
 import string
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 from hypothesis import example, given
@@ -230,7 +230,8 @@ async def server_that_says(greeting):
 
     async def serve(reader, writer):
         writer.write(greeting)
-        await reader.read()
+        with suppress(ConnectionResetError):  # the client may leave without reading all of it
+            await reader.read()
         writer.close()
         left.set()
 
@@ -248,6 +249,9 @@ async def test_a_timeout_names_the_blocked_ports_and_closes_the_connection():
 async def test_other_failures_name_their_cause():
     async with server_that_says(b"* OK IMAP is ready\r\n") as endpoint:
         with pytest.raises(DeliveryError, match="does not speak SMTP"):
+            await send_mail(endpoint, MESSAGE)
+    async with server_that_says(b"220-\r\n" * 1001) as endpoint:
+        with pytest.raises(DeliveryError, match="closed the connection"):
             await send_mail(endpoint, MESSAGE)
     with pytest.raises(DeliveryError, match="connection refused"):
         await send_mail(Endpoint(f"smtp://127.0.0.1:{free_port()}"), MESSAGE)
