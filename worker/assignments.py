@@ -46,9 +46,9 @@ class Assignment(Model, frozen=True):
     `resources` lists the named resources (such as GPUs) that the worker allocated to the task, by kind. `stdin` gives a
     container a standard input. `node_id` is the ID of the node that a service task runs on. `port_history` determines
     how long to wait for the task's ports to open (`health.port_wait`). `required_copies` identifies, by volume name,
-    the data without which the task must not start. `hostname` replaces the default one, for a replica with data.
-    `keeps_files` has the node report and keep the data that the task writes outside its volumes.
-    `reports_image_volumes` asks for the paths that need a named volume (`swarmpy.model.image_volumes`).
+    the data without which the task must not start. `hostname` replaces the default hostname of a replica with data. If
+    `keeps_files` is set, the node reports and keeps the data that the task writes outside its volumes. If
+    `reports_image_volumes` is set, the node reports the paths that need a named volume (`swarmpy.model.image_volumes`).
 
     `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other.
     `accepts_data` means that a user has accepted the task's half initialized volumes. `restart` is None unless
@@ -249,10 +249,10 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         return new
     if new.desired_state < old.desired_state:
         return None
-    # A task's spec only gains image volumes, and the worker now owns its observed state. Keep the `withdrawn_at` from
-    # when the desired state changed, because later batches carry later revisions.
+    # The only possible change to a task's spec is added image volumes, and the worker now owns the task's observed
+    # state. Keep the `withdrawn_at` from when the desired state changed, because later batches carry later revisions.
     withdrawn_at = old.withdrawn_at if old.must_stop and old.withdrawn_at else new.withdrawn_at
-    # An empty history may only mean that the predecessor has been deleted.
+    # Keep the old port history if the new one is empty, which may just mean that the task's predecessor was deleted.
     history = old.port_history if new.port_history in (None, PortHistory()) else new.port_history
     merged = msgspec.structs.replace(
         old,
@@ -261,7 +261,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         withdrawn_at=withdrawn_at,
         node_id=new.node_id,  # missing in records from older releases
         port_history=history or new.port_history,
-        keeps_files=old.keeps_files or new.keeps_files,  # it is sent only while the task is wanted
+        keeps_files=old.keeps_files or new.keeps_files,  # the leader stops sending this flag once the task must stop
         reports_image_volumes=new.reports_image_volumes,
         version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,

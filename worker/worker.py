@@ -236,7 +236,7 @@ class Worker:
 
 
 def _reserved_volumes(state_dir: Path) -> list[str]:
-    """Return the volumes that a prune must skip. The saved endpoints have them even without a manager."""
+    """Return the volumes that a prune must skip. They are read from the saved endpoints, so no manager is needed."""
     from swarmpy.worker.dataplane.store import load_endpoints
 
     return [pattern for service in load_endpoints(state_dir).services for pattern in service.volumes]

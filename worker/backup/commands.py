@@ -17,7 +17,7 @@ from swarmpy.worker.standalone.exec_process import ExecParams, execute
 from swarmpy.worker.standalone.sessions import StdinChunk
 
 MAX_DUMP_STALL_S = 3600.0
-"""How long a dump may make no progress. It is long, since some commands write a file first and then print it."""
+"""How long a dump may make no progress. The limit is long, since some commands write a file first and then print it."""
 _MAX_ERROR_BYTES = 300
 
 

@@ -23,7 +23,7 @@ from swarmpy.worker.standalone.commit import paused
 from swarmpy.worker.volume.api import VolumeApi
 
 MANY_INDEX_FILES: Final = 1000
-"""Twice what hourly backups add between two weekly prunes."""
+"""More restic index files than this slow a backup down. Hourly backups add half as many between weekly prunes."""
 _SHORTER_PAUSE: Final = (
     "use --backup-dump for a database, --backup-mode live for files that are written once, or a longer "
     "--backup-max-pause"
@@ -46,9 +46,9 @@ class VolumeSaver:
     """Makes one backup of the volumes of a replica.
 
     Args:
-        repositories: by the volume's name.
-        pause_lock: shared by the node's backups. Two that have writers in common could otherwise deadlock.
-        hostname: the replica's, which is saved with its data.
+        repositories: the restic repository of each volume, by volume name.
+        pause_lock: shared by the node's backups. Two backups that pause the same containers could otherwise deadlock.
+        hostname: the replica's hostname, which is saved with its data.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class VolumeSaver:
         return ids
 
     async def _save_paused(self, directories: Mapping[str, Path]) -> list[str]:
-        """Save the files while their writers run, and then again, which is much faster, while they are paused."""
+        """Save the files twice: while their writers run, and then, much faster, while the writers are paused."""
         warm_up_ids = await self._save_files(directories, is_warm_up=True)
         try:
             async with self._pause():
@@ -112,7 +112,7 @@ class VolumeSaver:
         for name, repository in self._repositories.items():
             try:
                 count = await repository.count_index_files()
-            except SwarmError as error:  # then the target is the likely cause
+            except SwarmError as error:  # the backup target is failing, which probably caused the long pause too
                 return error.message
             if count > MANY_INDEX_FILES:
                 return (
@@ -127,7 +127,7 @@ class VolumeSaver:
     async def _pause(self) -> AsyncIterator[None]:
         """Pause the volumes' writers during the block. If this worker dies meanwhile, the next one resumes them.
 
-        Raises TimeoutError if it takes too long, and SwarmError if another writer starts.
+        Raises TimeoutError if the pause takes too long, and SwarmError if another writer starts.
         """
         async with self._pause_lock, AsyncExitStack() as pauses:
             writers = await self._writers()
@@ -151,7 +151,9 @@ class VolumeSaver:
         with unwrap_exception_group():
             async with asyncio.TaskGroup() as group:
                 passes = [group.create_task(save(name, path)) for name, path in directories.items()]
-                await asyncio.wait(passes)  # inside the group, for the reason given in `ResticCommand.start`
+                # Wait inside the group: on older Pythons, a failure while the group exits leaves this task marked as
+                # cancelled.
+                await asyncio.wait(passes)
         return [one.result() for one in passes]
 
     async def _writers(self) -> dict[str, int]:

@@ -16,7 +16,7 @@ from swarmpy.worker.containerd.types import RUNC
 
 
 class SandboxRecords:
-    """The sandbox records of one namespace. Both calls can be repeated."""
+    """The sandbox records of one namespace. `create` and `delete` are idempotent."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport

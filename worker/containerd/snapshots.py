@@ -147,8 +147,8 @@ class LayerDiffClient:
     async def apply(self, layer: Descriptor, mounts: Sequence[Mount]) -> Descriptor:
         """Unpack a stored layer onto `mounts`. Return its uncompressed descriptor, whose digest is the diff ID.
 
-        The files are synced. containerd 1.6 does not do that, but it does sync its record of a committed snapshot, so a
-        power failure would leave an image with truncated files that is never unpacked again.
+        This method syncs the files to disk. containerd 1.6 does not sync them, but it does sync its record of a
+        committed snapshot, so a power failure would leave an image with truncated files that is never unpacked again.
         """
         request = diff_pb2.ApplyRequest(diff=descriptor_to_proto(layer), mounts=mounts_to_proto(mounts))
         response = await self._transport.call(

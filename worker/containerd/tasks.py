@@ -88,11 +88,13 @@ class Tasks:
 
     async def start(self, container_id: str, exec_id: str = "") -> int:
         """Start a created task or exec process, and return its pid."""
-        if not exec_id:  # no earlier, so that containerd still removes the shim of an interrupted `create`
+        # Create the sandbox record only now. An earlier record would keep containerd from removing the shim of an
+        # interrupted `create`.
+        if not exec_id:
             await self._sandboxes.create(container_id)
         request = pb.StartRequest(container_id=container_id, exec_id=exec_id)
         operation = f"start {_describe_process(container_id, exec_id)}"
-        # If the process were frozen halfway, the shim would wait for it, and would not handle the resume either.
+        # Block pauses during the start. The shim would wait for the frozen process, and never handle the resume.
         async with self._pause_lock(container_id).shared():
             return (await self._transport.call(self._stub.Start, request, operation, SLOW_TIMEOUT_S)).pid
 

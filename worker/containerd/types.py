@@ -116,7 +116,7 @@ class ProcessStatus(enum.StrEnum):
 
 
 PAUSED_STATUSES: Final = frozenset({ProcessStatus.PAUSED, ProcessStatus.PAUSING})
-"""An exec process has the status of a paused container, whatever its own is."""
+"""While a container is paused, containerd reports these statuses for its exec processes too, even exited ones."""
 ALIVE_STATUSES: Final = PAUSED_STATUSES | {ProcessStatus.RUNNING}
 
 

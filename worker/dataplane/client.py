@@ -97,7 +97,7 @@ class DataPlaneClient:
         await self._send(Endpoints(payload=payload))
 
     async def send_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str]) -> None:
-        """Replace the sets of nodes whose tasks the data plane avoids: everywhere, and on overlay networks.
+        """Tell the data plane which nodes' tasks to avoid: `node_ids` always, `blocked_overlays` on overlay networks.
 
         Raises:
             SwarmError: UNAVAILABLE if the connection is lost.

@@ -73,7 +73,7 @@ class EndpointTable:
         return _serving(self._reachable(service_id))
 
     def overlay_backends(self, service_id: str) -> tuple[Backend, ...]:
-        """Return the `backends` for a client on an overlay network, without those behind a blocked overlay path."""
+        """Return a service's backends for a client on an overlay network, avoiding nodes that overlays cannot reach."""
         if not self._blocked_overlays:
             return self.backends(service_id)
         backends = self._by_service.get(service_id, ())
@@ -98,7 +98,10 @@ class EndpointTable:
     def set_unreachable_nodes(
         self, node_ids: frozenset[str], blocked_overlays: frozenset[str] = frozenset()
     ) -> EndpointDiff:
-        """Replace the sets of nodes that this node cannot reach, at all and over overlays, and return the diff."""
+        """Replace the sets of unreachable nodes, and return which services are affected.
+
+        `node_ids` cannot be reached at all. `blocked_overlays` are the nodes that only overlay networks cannot reach.
+        """
         changed_nodes = (node_ids ^ self.unreachable_nodes) | (blocked_overlays ^ self._blocked_overlays)
         self.unreachable_nodes, self._blocked_overlays = node_ids, blocked_overlays
         touched = {backend.service_id for backend in self._backends.values() if is_named(backend, changed_nodes)}

@@ -247,7 +247,10 @@ class DataPlane:
             self._store.changed()
 
     def set_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str] = frozenset()) -> None:
-        """Avoid the tasks on these nodes: everywhere, and on overlay networks. This is never saved."""
+        """Avoid the tasks on `node_ids` always, and those on `blocked_overlays` for clients on overlay networks.
+
+        The sets are not saved to disk.
+        """
         self._apply_change(self._table.set_unreachable_nodes(node_ids, blocked_overlays))
 
     def update_task_dns(self, message: TaskNamespace | Tasks | TaskGone) -> None:

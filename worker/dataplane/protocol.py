@@ -47,7 +47,7 @@ class Endpoints(Message, frozen=True):
 class UnreachableNodes(Message, frozen=True):
     """All nodes that the worker cannot reach. Sent only if `Hello.avoids_nodes` is set. `Configure` clears them.
 
-    `blocked_overlays` are the nodes that only overlay networks do not reach.
+    `blocked_overlays` are the nodes that can be reached, except over overlay networks.
     """
 
     node_ids: frozenset[str]

@@ -27,7 +27,8 @@ def avoided_backends(
     """Return those of one service's backends that are on unreachable nodes and can be replaced by others.
 
     Args:
-        unreachable_nodes: their IDs, and those of this node's tasks that are down while it has no managers.
+        unreachable_nodes: the IDs of the unreachable nodes. While this node has no managers, it also has the IDs of
+            this node's tasks that are down.
         neighbours: the tasks' addresses on networks, by task ID.
     """
     lost = [backend for backend in backends if is_named(backend, unreachable_nodes)]
@@ -54,7 +55,7 @@ def avoided_backends(
 
 
 def is_named(backend: Backend, ids: Collection[str]) -> bool:
-    """Return whether the IDs include that of a backend's node or of its task."""
+    """Return whether `ids` contains the backend's node ID or its task ID."""
     return backend.node_id in ids or backend.task_id in ids
 
 

@@ -136,7 +136,7 @@ class CgroupManager:
         return tuple(str(group / "cgroup.procs") for group in groups if group.exists())
 
     def kill(self, task_id: str) -> None:
-        """Kill all processes in the task's cgroups, without the help of another process. Raises OSError."""
+        """Kill all processes in the task's cgroups, without starting a helper process. Raises OSError."""
         for group in self.task_directories(task_id):
             _kill(group)
             if (group / "freezer.state").exists():  # in cgroup v1, a paused process survives until it is thawed
@@ -237,7 +237,7 @@ def _kill(group: Path) -> None:
 
 
 def _kill_and_remove(group: Path) -> None:
-    """Empty a cgroup and remove it, after the children that the task has created and may be removing itself."""
+    """Kill a cgroup's processes and remove it, child cgroups first. The task may be removing its children meanwhile."""
     _kill(group)
     for cgroup_dir, _, _ in os.walk(group, topdown=False):
         with contextlib.suppress(FileNotFoundError):

@@ -157,7 +157,7 @@ class ProcessExecutor:
 
     async def reset(self, assignment: Assignment) -> None:
         await self._kill_leftover(assignment.id)
-        await self._cgroups.remove(assignment.id)  # which kills escaped processes, and resets the count of OOM kills
+        await self._cgroups.remove(assignment.id)  # this kills escaped processes, and resets the OOM kill count
         self._cgroups.create(assignment.id, assignment.version.task.limits)
         await self._connection.host.forget(assignment.id)
 

@@ -74,7 +74,7 @@ def _signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
             continue  # they may have forked since the scan
         waiting = {tree[pid].parent for pid in alive}
         if len(alive) > 1:
-            waiting.add(leader)  # its exit tells the caller that the whole command has ended
+            waiting.add(leader)  # signal the leader last: the caller takes its exit for the end of the command
         for pid in alive - waiting - signalled:
             zombies = {child: stat for child, stat in tree.items() if stat.parent == pid}
             if _must_reap_first(tree[pid], zombies, signum) and _let_reap(pid, zombies):
@@ -105,7 +105,8 @@ def _must_reap_first(parent: proc.Stat, zombies: Mapping[int, proc.Stat], signum
     """Return whether a parent has to reap its zombie children before it gets the signal.
 
     A parent with a signal handler keeps its limits, so that the handler can clean up, and is trusted to wait for its
-    children. An interactive shell is not, since its handler just exits. Its children have process groups of their own.
+    children. An interactive shell is not trusted, since its handler just exits. Such a shell is recognized by its
+    children having process groups of their own.
     """
     has_job_control = any(child.group != parent.group for child in zombies.values())
     return bool(zombies) and (has_job_control or not parent.catches(signum))
@@ -117,7 +118,7 @@ def _let_reap(pid: int, zombies: Collection[int]) -> bool:
         _forbid_new_work(pid)
     except (OSError, subprocess.SubprocessError) as error:
         _log.warning("process_limits_not_set", pid=pid, error=str(error))
-        return False  # it must not run its next command, even if PID 1 inherits the zombies instead
+        return False  # keep it stopped so that it runs no further command, even if PID 1 inherits the zombies
 
     def resume_and_check() -> bool:
         _send(pid, signal.SIGCONT)  # each time, because `su` stops itself when it sees that its child was stopped

@@ -58,7 +58,7 @@ def signal_number(text: str) -> int:
 class StartedProcess:
     """A started process. `start_time` (clock ticks since boot) guards against PID reuse.
 
-    `hidden_files` says which of its image's new files a volume hides.
+    `hidden_files` is a warning about new files of the task's image that a volume hides; usually empty.
     """
 
     pid: int
@@ -117,7 +117,7 @@ class Executor(Protocol):
         """Return why a prepared task may write to storage that other nodes can use too; empty if it does not."""
 
     async def reset(self, assignment: Assignment) -> None:
-        """Delete what is left of a task's exited process, so that `start` runs a new one. All else stays prepared."""
+        """Clean up a task's exited process, so that `start` runs a new process. The task stays prepared."""
 
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         """Rename a started task's anonymous volumes to its image volumes. Return the paths that still need a name."""

@@ -17,7 +17,7 @@ LOCAL_FILE_SYSTEMS: Final = frozenset(
     | {"binfmt_misc", "bpf", "cgroup", "cgroup2", "configfs", "debugfs", "devpts", "devtmpfs", "efivarfs", "fusectl"}
     | {"mqueue", "nsfs", "proc", "pstore", "securityfs", "selinuxfs", "sysfs", "tracefs"}
 )
-"""Types that only one machine writes to. An unknown type, such as any of FUSE, may be shared."""
+"""File system types that only one machine writes to. Any other type, such as a FUSE file system, may be shared."""
 
 
 def describe_shared_mount(paths: Collection[str], mountinfo: str) -> str:
@@ -26,7 +26,7 @@ def describe_shared_mount(paths: Collection[str], mountinfo: str) -> str:
     for path in map(PurePath, paths):
         above = [(point, kind) for point, kind in mounts if path.is_relative_to(point)]
         below = [(point, kind) for point, kind in mounts if point != path and point.is_relative_to(path)]
-        # A later mount on a parent hides a deeper one, so the newest and the deepest must both be local.
+        # A later mount on a parent directory hides a deeper mount, so check both the newest and the deepest mount.
         own = (above[0], max(above, key=lambda mount: len(mount[0].parts))) if above else ((path, "unknown"),)
         for point, kind in (*own, *below):
             if kind not in LOCAL_FILE_SYSTEMS:

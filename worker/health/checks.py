@@ -55,7 +55,8 @@ class HealthCheckConfig:
 @dataclass(frozen=True, slots=True)
 class TaskHealthChecks:
     """A task's checks. `health` must pass before RUNNING, and stops the task if it fails. `readiness` only affects
-    routing. `ports` finds the TCP ports without a listener in a task whose own checks decide its readiness.
+    routing. `ports` only reports TCP ports without a listener; it is set if the other checks decide the task's
+    readiness.
     """
 
     health: HealthCheckConfig | None = None
@@ -63,7 +64,7 @@ class TaskHealthChecks:
     ports: HealthCheckConfig | None = None
 
     def tcp_port(self, target: int) -> HostPort | None:
-        """Return where the checks reach a TCP target port."""
+        """Return the host port at which the checks probe a TCP target port; None if they do not probe it."""
         ports = (port for check in (self.health, self.readiness, self.ports) if check for port in check.ports)
         return next((port for port in ports if port.target_port == TargetPort(target)), None)
 

@@ -1,4 +1,4 @@
-"""The explanation of a closed port by what the task's program listens on instead. Pure."""
+"""Explains a task's closed port by naming the addresses that its program listens on instead. No I/O."""
 
 from __future__ import annotations
 
@@ -36,9 +36,10 @@ def describe_listeners(
 def may_still_open(
     listeners: Iterable[Listener], closed: Collection[TargetPort], exposed: Collection[int], *, is_initializing: bool
 ) -> bool:
-    """Return whether a program lacks a port that its image exposes. RabbitMQ opens 4369 long before 5672.
+    """Return whether a closed port is one that the image exposes, so that the program may still open it.
 
-    A listener on that port's loopback address is a mistake, except while a database runs its first scripts.
+    For example, RabbitMQ opens 4369 long before 5672. A port that is already bound, but only on loopback, is a mistake
+    and does not count, except while a database runs its initialization scripts.
     """
     bound = set() if is_initializing else {one.port for one in listeners}
     return any(port == TargetPort(port.port) and port.port in exposed and port.port not in bound for port in closed)

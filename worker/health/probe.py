@@ -36,7 +36,7 @@ class ProbeResult:
 
     `exit_code` follows Docker: a command's own code, 0 or 1 for other probes, and -1 for a timeout. `ports` is set only
     if the task turned out to listen on other host ports than it was given. `refused` has the TCP ports that certainly
-    have no listener, and `listeners` the task's own, if the probe was to explain a failure. `is_unanswered`
+    have no listener, and `listeners` has the task's listening sockets if the check had `explain` set. `is_unanswered`
     means that an HTTP request timed out, or that its connection was refused or closed before any response.
     """
 

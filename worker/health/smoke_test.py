@@ -1,4 +1,7 @@
-"""The request of a smoke test, and the text of its failure. Pure. `swarmpy.model.smoke_test` compares the statuses."""
+"""Builds the HTTP request of a smoke test, and the message for its failure. No I/O.
+
+`swarmpy.model.smoke_test` compares the HTTP statuses.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ _SHORT_TIMEOUT_S: Final = 5.0
 
 
 def smoke_test_request(test: SmokeTest, port: HostPort, previous: int = 0) -> HealthCheckConfig:
-    """Return the request that a browser would cause. `previous` is the status of the previous version."""
+    """Return a smoke test's request as an HTTP check. `previous` is the HTTP status that the previous version gave."""
     timeout_s = _TIMEOUT_S if previous > 0 else _SHORT_TIMEOUT_S
     return HealthCheckConfig(
         HealthCheckKind.HTTP, ports=(port,), path=test.path, headers=tuple(test.headers.items()), timeout_s=timeout_s

@@ -102,12 +102,12 @@ class HeldBlobs:
     async def verify_size(self, layer: ImageBlob) -> None:
         """Raise CORRUPT unless a layer has the size that its manifest declares."""
         if (await self._client.content.info(layer.digest)).size_bytes != layer.size_bytes:
-            raise _corrupt_error(layer, "it has another size than the manifest declares")
+            raise _corrupt_error(layer, "its size differs from the size in the manifest")
 
     async def verify_diff_id(self, layer: ImageBlob, max_bytes: int) -> None:
-        """Decompress a layer, and raise CORRUPT unless it has its diff ID.
+        """Decompress a layer, and raise CORRUPT unless its digest matches its diff ID.
 
-        Nodes skip a layer whose snapshot exists, so a false diff ID would give an image the files of another.
+        Nodes skip a layer whose snapshot exists, so a false diff ID would give an image the files of another image.
         """
         found, size_bytes = hashlib.sha256(), 0
         async with aclosing(decompress_stream(self._client.content.read(layer.digest), f"layer {layer.digest}")) as tar:
@@ -121,7 +121,7 @@ class HeldBlobs:
                         "raise max_unpacked_layer in the nodes' configuration",
                     )
                 hashed = asyncio.get_running_loop().run_in_executor(None, found.update, data)
-                data = await anext(tar, None)  # decompressed while the thread hashes
+                data = await anext(tar, None)  # decompress the next chunk while the thread hashes this chunk
                 await hashed
         # A snapshot's name is the digest of a short text, which must not pass for a layer.
         if f"sha256:{found.hexdigest()}" != layer.diff_id or 0 < size_bytes < _TAR_BLOCK_BYTES:

@@ -1,7 +1,7 @@
 """Unpacking of a large upload's layers while later layers still arrive.
 
-containerd computes a layer's diff ID while it unpacks it. So this is also the check of the upload, and a task that
-starts on this node finds the snapshots ready.
+containerd computes a layer's diff ID while it unpacks it. So unpacking also verifies the upload, and a task that starts
+on this node finds the snapshots ready.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarmpy.worker.image.collector import containerd_free_bytes
 from swarmpy.worker.image.unpack import LayerUnpacker
 
 KEEP_S: Final = 900.0
-"""How long the snapshots wait for a task. The node may never get one."""
+"""How long an upload's unpacked snapshots are kept for a task to use. The node may never get such a task."""
 _LEASE_LABEL: Final = "swarmpy.unpacked-upload"
 
 _log: Final = structlog.get_logger()
@@ -34,9 +34,9 @@ class UnpackedUploads:
         self._client, self._clock = client, clock
 
     async def unpack(self, unpacker: LayerUnpacker, part: SwarmImage, new: Collection[ImageBlob]) -> set[str]:
-        """Unpack the new layers of a part, and return the digests of those that have matched their diff IDs.
+        """Unpack the new layers in one part of an upload. Return the digests of the layers that matched their diff IDs.
 
-        The caller must check the other layers. They include a damaged layer, and one that would take more than half
+        The caller must verify the remaining layers, such as a damaged layer or a layer that would take more than half
         of the free disk space.
         """
         descriptors = {layer.diff_id: Descriptor(layer.media_type, layer.digest, layer.size_bytes) for layer in new}
@@ -54,7 +54,10 @@ class UnpackedUploads:
         return matched
 
     async def release(self, min_age_s: float) -> None:
-        """Delete the old leases. containerd frees the snapshots of an expired lease only during other work."""
+        """Delete the leases older than `min_age_s`.
+
+        Expiry alone is not enough, since containerd frees the snapshots of an expired lease only during other work.
+        """
         for lease in await self._client.leases.list(f'labels."{_LEASE_LABEL}"'):
             if self._clock.now() - lease.created_at_s >= min_age_s:
                 await self._client.leases.delete(lease.id)

@@ -36,7 +36,7 @@ _CONTENT_PLUGIN: Final = "type==io.containerd.content.v1"
 ServiceImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
 """Returns those of the image names that a stored service version refers to; raises SwarmError if that is unknown."""
 ExpiredImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
-"""Returns those of the swarm images' names that the swarm no longer keeps; raises SwarmError if that is unknown."""
+"""Takes names of swarm images, and returns the names that the swarm no longer keeps. Raises SwarmError if unknown."""
 DiskUsage = Callable[[str], Awaitable[float]]
 """Returns how full the disk of a storage driver is, in percent."""
 
@@ -103,7 +103,7 @@ class ImageGarbageCollector:
         self._report(problem)
 
     async def _remove_expired(self, images: ImageStore) -> None:
-        """Remove what tasks have pulled of the swarm images that are gone. No task can be given those again."""
+        """Remove the local copies of swarm images that the swarm no longer keeps, since no new task can use them."""
         names = [name for name in await images.catalog.names() if is_swarm_image(name)]
         expired = frozenset(await self._expired_images(names) if names else ())
         for row in await images.catalog.collectable() if expired else ():
@@ -173,7 +173,7 @@ async def query_service_images(managers: ManagerConnection, names: Sequence[str]
 
 
 async def query_expired_images(managers: ManagerConnection, names: Sequence[str]) -> Collection[str]:
-    """Ask the leader which of these swarm images are gone. A leader of release 0.4.0 names none."""
+    """Ask the leader which of these swarm images are gone. A leader of release 0.4.0 reports none."""
 
     async def call(channel: grpc.aio.Channel) -> Collection[str]:
         stub = service_images_pb2_grpc.ServiceImagesStub(channel)
@@ -197,7 +197,7 @@ async def containerd_disk_usage(client: ContainerdConnection, driver: str) -> fl
 
 
 async def containerd_free_bytes(client: ContainerdConnection, driver: str = "") -> float:
-    """Return the space for new blobs or a storage driver's snapshots; infinite if containerd does not say where."""
+    """Return the free disk space for blobs, or for the snapshots of `driver`; infinite if the disk is unknown."""
     disks = await _plugin_disks(client, _snapshot_plugin(driver) if driver else _CONTENT_PLUGIN)
     return min((disk.f_bavail * disk.f_frsize for disk in disks), default=math.inf)
 
@@ -217,5 +217,5 @@ async def _plugin_disks(client: ContainerdConnection, *filters: str) -> list[os.
 
 
 def _disk_of(directory: Path) -> os.statvfs_result:
-    """Measure the disk that a directory is on, or will be on: since 1.7, containerd creates it at the first write."""
+    """Return `statvfs` of a directory or its nearest existing parent. containerd 1.7+ creates directories lazily."""
     return os.statvfs(next(path for path in (directory, *directory.parents) if path.exists()))

@@ -33,7 +33,7 @@ _GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 
 
 class LayerCompressor:
-    """Makes one gzip copy at a time, because two images could need the same one."""
+    """Makes gzip copies of layers, one at a time, because two images could need a copy of the same layer."""
 
     def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
         self._client, self._clock = client, clock

@@ -1,4 +1,4 @@
-"""Backoff for the pulls that a registry has rate-limited. It outlasts a task, whose successor would start over."""
+"""Backoff for pulls that a registry has rate-limited. It is kept per node, so a replacement task does not reset it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ class _PullPause(NamedTuple):
 
 
 class RateLimitBackoff:
-    """Pauses each image and login on its own: a mirror may have another image, and a new login has its own limit."""
+    """Keeps a separate backoff for each pair of image and credentials.
+
+    Another image may come from a mirror, and other credentials have their own rate limit.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -32,7 +35,7 @@ class RateLimitBackoff:
     @contextmanager
     def attempt(self, image: str, auth: Credentials | None) -> Iterator[None]:
         """Run a pull in the block or, during a pause, raise the registry's last error again."""
-        key = (image, hash(auth))  # a worker keeps no credentials
+        key = (image, hash(auth))  # hashed, because a worker must not keep credentials
         last = self._pauses.get(key)
         if last is not None and self._clock.monotonic() < last.until_s:
             raise SwarmError(Code.RESOURCE_EXHAUSTED, last.message, retryable=True)

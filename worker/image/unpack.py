@@ -98,10 +98,10 @@ class LayerUnpacker:
         where: str,
         max_bytes: float,
     ) -> AsyncIterator[Descriptor]:
-        """Unpack the layers in `new`, which has them by diff ID, and yield each one that has matched its diff ID.
+        """Unpack the layers in `new` (keyed by diff ID), and yield each layer whose content matched its diff ID.
 
-        This skips a layer whose snapshot exists, and stops at any other layer that is not new. It raises as `unpack`
-        does, also if the new snapshots together exceed `max_bytes`.
+        A layer whose snapshot exists is skipped. Unpacking stops at the first layer that has no snapshot and is not in
+        `new`. This raises the same errors as `unpack`, and also fails if the new snapshots together exceed `max_bytes`.
         """
         snapshots, parent = client.snapshots(self.driver), ""
         for diff_id, chain in zip(diff_ids, chain_ids(diff_ids), strict=True):
@@ -111,14 +111,14 @@ class LayerUnpacker:
                     return
                 limit = int(min(self.limits.layer_bytes, max_bytes))
                 job = _LayerUnpackJob(client, snapshots, layer, diff_id, chain, parent, where, limit, LayerOrigin.SWARM)
-                # The result may be that of a concurrent job, whose blob says nothing about this one.
+                # A concurrent job may have unpacked another blob with this diff ID, which does not verify this blob.
                 if await self._flights.run(chain, partial(self._ensure_snapshot, job)) == layer:
                     yield layer
                 max_bytes -= (await snapshots.usage(chain)).size_bytes
             parent = chain
 
     async def _ensure_snapshot(self, job: _LayerUnpackJob) -> Descriptor | None:
-        """Return the layer if this call has unpacked it."""
+        """Unpack a layer and return its descriptor, or return None if its snapshot already exists."""
         if await job.snapshots.exists(job.chain):
             return None
         await self._extract(job, f"extract-{job.chain}", commit=True)
@@ -174,7 +174,10 @@ class LayerUnpacker:
         return applied
 
     async def _enforce_size_limit(self, job: _LayerUnpackJob, key: str) -> None:
-        """A check scans every file of the layer, so the next is due only when the layer could reach its limit."""
+        """Measure a layer while it is unpacked, and raise once it exceeds its size limit.
+
+        Each check scans all of the layer's files, so the next check waits until the layer could have reached the limit.
+        """
         headroom_bytes = job.max_bytes
         while True:
             await self._clock.sleep(max(SIZE_CHECK_INTERVAL_S, headroom_bytes / MAX_UNPACK_BYTES_PER_S))

@@ -52,7 +52,7 @@ class ScanJob(Model, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class _Block:
-    """The rows of a file from about one offset to about another. `size` is the file's when the search reached it."""
+    """The rows of a log file between two approximate offsets. `size` is the file's size when the search reached it."""
 
     file: OpenLogFile
     start: int
@@ -66,7 +66,7 @@ class _Block:
 
 @dataclass(slots=True)
 class _Cutoff:
-    """The start of a tail in one log: after the first `skipped` matches of the time `at`."""
+    """The point in one log where `--tail` output starts: at the time `at`, after `skipped` matches with that time."""
 
     at: float = 0.0
     skipped: int = 0
@@ -218,7 +218,7 @@ class LogScanner:
             window, next_index, follows_unread = ContextWindow(context), 0, False
             for index, block in enumerate(blocks):
                 if block.end < starts[block.file]:
-                    follows_unread = True  # a match in this block may reach into the next
+                    follows_unread = True  # the context of a match in this unread block may extend into the next block
                 elif follows_unread or window.is_open or self._filter.in_block(block.read(), block.file.layout.decode):
                     first = self._look_back(blocks, range(next_index, index), window.lookback_lines)
                     if first > next_index:
@@ -231,7 +231,10 @@ class LogScanner:
                     next_index, follows_unread = index + 1, False
 
     def _look_back(self, blocks: Sequence[_Block], skipped: range, count: int) -> int:
-        """Return the index from which the skipped blocks have `count` lines, or else that of the first."""
+        """Return the index of the block at which the last `count` lines of the `skipped` blocks start.
+
+        If they have fewer lines, return the index of the first skipped block.
+        """
         for index in reversed(skipped):
             count -= len(self._marked_lines(blocks[index]))
             if count <= 0:
@@ -247,7 +250,7 @@ class LogScanner:
 
     @contextmanager
     def _reading(self, log: SearchedLog) -> Iterator[ExitStack]:
-        """Yield a stack for a log's open files, and record an error in reading them."""
+        """Yield an ExitStack for a log's open files. An OSError is recorded in `unreadable` instead of being raised."""
         try:
             with ExitStack() as stack:
                 yield stack

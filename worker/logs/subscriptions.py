@@ -40,7 +40,7 @@ class Subscription:
         return replace(self.extent, tail=None, since=since) if since else self.extent
 
     def select(self, lines: tuple[LogLine, ...], window: ContextWindow | None) -> list[LogLine]:
-        """Return the matches among a task's next lines and, with the task's window, their context."""
+        """Return the matches among a task's next lines, with their context lines if `window` is given."""
         matches = line_filter(self.grep, stderr_only=self.stderr_only).select(lines)
         if window is None:
             return matches
@@ -143,7 +143,8 @@ class LogSubscriptions:
 
     async def _serve_task(self, subscription: Subscription, task_id: str) -> None:
         if not self._is_live(task_id) and not self._store.locate(task_id).is_dir():
-            # A resumed subscription includes removed tasks, and nothing is kept of one that wrote no line.
+            # Report no problem for a resumed subscription. It lists removed tasks too, and a removed task that wrote
+            # nothing has no log.
             if not subscription.since.get(task_id):
                 problem = f"task {task_id} has no log on this node"
                 await self._send(LogChunk(subscription.id, task_id, problem=problem))
@@ -168,7 +169,7 @@ class LogSubscriptions:
                 lookback = LogRange(tail=window.lookback_lines, since=subscription.context.since, until=until)
                 async with aclosing(self._read(subscription, task_id, lookback, window)) as parts:
                     async for _ in parts:
-                        pass  # the reader has had these lines
+                        pass  # the client already has these lines; they only fill the context window
         async with aclosing(self._read(subscription, task_id, extent, window)) as parts:
             async for part in parts:
                 yield part

@@ -20,7 +20,8 @@ class NodeEnvironment:
     """This node's paths and addresses. `addr` is the node's own address; tasks and ports are reached at `data_addr`.
 
     On a mesh, `data_addr` is the node's mesh address, and `underlay_addr` is the data address that it replaces.
-    `hostname` is the name at the start of this process, and `follows_hostname` whether it is the machine's.
+    `hostname` is the node's name when this process started. `follows_hostname` means that this name follows the
+    machine's hostname.
     """
 
     state_dir: Path

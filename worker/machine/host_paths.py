@@ -18,12 +18,12 @@ class NodePathsServicer(host_paths_pb2_grpc.NodePathsServicer):
         try:
             found = await run_in_dedicated_thread(lambda: list(filter(_may_exist, request.paths)), _TIMEOUT_S)
         except TimeoutError as error:
-            raise precondition(f"its file system did not respond within {_TIMEOUT_S:g} s") from error
+            raise precondition(f"the node's file system did not respond within {_TIMEOUT_S:g} s") from error
         return pb.FindPathsResponse(found=found)
 
 
 def _may_exist(path: str) -> bool:
-    """Return False only if the path is known to be missing. A file server may deny root a look, or be down."""
+    """Return False only if the path is known to be missing. A file server may deny access to root, or be down."""
     try:
         os.stat(path)  # noqa: PTH116  # an empty Path would be the working directory
     except (FileNotFoundError, NotADirectoryError, ValueError):

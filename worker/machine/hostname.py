@@ -32,7 +32,7 @@ class NodeHostname:
         self.refresh(())
 
     def refresh(self, mounts: Iterable[Mount]) -> None:
-        """Read the name again, given the mounts of the node's tasks."""
+        """Re-read the hostname, or pin it if one of the `mounts` of the node's tasks uses it in a template."""
         try:
             pinned = self._path.read_text(errors="replace").strip() if self._path.exists() else ""
             if not pinned and any("Node.Hostname" in mount.source for mount in mounts):

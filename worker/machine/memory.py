@@ -1,7 +1,7 @@
-"""The memory that is really available to this node. The reserve and the stats both read it here.
+"""The memory that is really available to this node. Both the memory reserve and the stats use it.
 
-The node has what its tightest boundary leaves: the machine's RAM, or the limit of the container that it runs in. A
-cache counts as available only within the boundary that it is charged to, and swap only if it is stored outside RAM.
+The node is bound by the lower of two limits: the machine's RAM, and the limit of the container that it runs in. A cache
+counts as available only under the limit that it is charged to. Swap counts only if it is stored outside RAM.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ def _read_meminfo(proc: str, root_cgroup: str) -> NodeMemory | None:
     if not _is_mounted_over(proc, "meminfo"):
         available_bytes += _reclaimable_zfs_cache_bytes(proc, used_bytes=total_bytes - free_bytes)
     elif cache_bytes:
-        # LXCFS describes the container, which is not charged for ZFS's cache. Its own sum leaves out the reclaimable
-        # slab, and in some versions the page cache.
+        # LXCFS describes the container, which is not charged for ZFS's cache. Its MemAvailable leaves out the
+        # reclaimable slab, and in some versions the page cache.
         slab_bytes = sum_values(read_file(f"{root_cgroup}/memory.stat"), b"slab_reclaimable ")
         available_bytes = free_bytes + cache_bytes + slab_bytes
     return NodeMemory(total_bytes, min(available_bytes, total_bytes), _free_swap_bytes(proc, meminfo), cache_bytes)
@@ -64,7 +64,7 @@ def _is_mounted_over(proc: str, name: str) -> bool:
     try:
         return Path(proc, name).stat().st_dev != Path(proc).stat().st_dev
     except OSError:
-        return True  # LXCFS has stopped; the kernel's own file cannot fail
+        return True  # only a stopped LXCFS makes stat fail; the kernel's own file never does
 
 
 def _reclaimable_zfs_cache_bytes(proc: str, used_bytes: int) -> int:
@@ -72,15 +72,15 @@ def _reclaimable_zfs_cache_bytes(proc: str, used_bytes: int) -> int:
     rows = dict(_ZFS_CACHE_SIZES.findall(read_file(f"{proc}/spl/kstat/zfs/arcstats") or b""))
     size_bytes = int(rows.get(b"size", 0))
     if size_bytes > used_bytes:
-        return 0  # it is the host's, and the kernel itself shows a container its own meminfo
+        return 0  # the cache is the host's, while /proc/meminfo describes only this container
     return max(size_bytes - int(rows.get(b"c_min", 0)), 0)
 
 
 def _free_swap_bytes(proc: str, meminfo: bytes | None) -> int:
     """Return the free swap on disks.
 
-    zram takes RAM for every page, and how much is unknown until then; what it has saved is in `MemAvailable`. zswap
-    needs no correction, since each of its pages has a slot on a disk, to which it can be moved.
+    zram is left out, because each page swapped to it takes an unknown amount of RAM. The RAM that zram has already
+    saved is in `MemAvailable`. zswap needs no correction, since each of its pages has a slot reserved on a disk.
     """
     free = min(sum_values(meminfo, key) for key in (b"SwapFree:", b"SwapTotal:"))  # LXCFS's free swap can underflow
     devices = _ZRAM_SIZE_AND_USE.findall(read_file(f"{proc}/swaps") or b"") if free else []
@@ -88,7 +88,7 @@ def _free_swap_bytes(proc: str, meminfo: bytes | None) -> int:
 
 
 def _read_cgroup_v2(cgroup: str, machine: NodeMemory) -> NodeMemory | None:
-    """Return what a cgroup's limits leave; None if it has no limit that is below the machine's memory."""
+    """Return the memory available under a v2 cgroup's limits; None if it has no limit below the machine's memory."""
     limit_bytes = read_number(f"{cgroup}/memory.max")
     if limit_bytes is None or limit_bytes > machine.total_bytes:
         return None
@@ -100,7 +100,7 @@ def _read_cgroup_v2(cgroup: str, machine: NodeMemory) -> NodeMemory | None:
 
 
 def _read_cgroup_v1(cgroup: str, machine: NodeMemory) -> NodeMemory | None:
-    """Do the same for v1, whose second limit is for memory and swap together."""
+    """Like `_read_cgroup_v2`, for cgroup v1, where the `memsw` limit covers memory and swap together."""
     limit_bytes = read_number(f"{cgroup}/memory.limit_in_bytes")
     if limit_bytes is None or limit_bytes > machine.total_bytes:
         return None

@@ -61,7 +61,7 @@ class MachineInfo:
         return Capability.SWITCH_USER in self.capabilities
 
     def with_routes(self, problem: str) -> MachineInfo:
-        """Return the machine with the capabilities to serve routes, or with this reason for their absence."""
+        """Return a copy with the capabilities to serve routes, or with `problem` as the reason for lacking them."""
         if problem:
             return replace(self, missing={**self.missing, Capability.EDGE: problem})
         return replace(self, capabilities=self.capabilities | _ROUTE_CAPABILITIES)
@@ -111,7 +111,7 @@ def detect_machine(
     if first_port > _FIRST_LOW_PORT and not effective >> _CAP_NET_BIND_SERVICE & 1:
         missing[Capability.LOW_PORTS] = f"swarmpyd does not run as root, so ports below {first_port} cannot be bound"
     present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED, Capability.REBOOT}
-    present -= _ROUTE_CAPABILITIES  # they follow the state of HAProxy: see `MachineInfo.with_routes`
+    present -= _ROUTE_CAPABILITIES  # these depend on HAProxy, so `MachineInfo.with_routes` adds them
     if containers:
         present -= {Capability.SWARM_IMAGES}
     if find_installation(sys.executable) is None:

@@ -26,7 +26,8 @@ def local_sources(node_address: str, tables: Path = Path("/proc/net")) -> set[IP
     A container can connect to its host only from an address for which the responses are routed back to it.
     """
     found = set(map(ip_network, all_addresses()))
-    if not ip_address(node_address).is_loopback:  # otherwise, the other loopback addresses stand for other machines
+    # A node on a loopback address is in a local swarm, where other loopback addresses are other nodes.
+    if not ip_address(node_address).is_loopback:
         found.add(IPv4Network("127.0.0.0/8"))
     for row in map(str.split, (tables / "route").read_text(errors="replace").splitlines()):
         if _CONTAINER_DEVICE.fullmatch(row[0]):

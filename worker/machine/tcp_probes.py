@@ -88,7 +88,8 @@ async def probe_until_answered(
     """Spread up to `count` probes over `SERIES_S`, and return whether any is answered. A good path takes one probe.
 
     Args:
-        start: sends the probe with this number, and returns its socket. If it returns None, so does this function.
+        start: sends the probe with this number, and returns its socket. If `start` returns None, this function returns
+            None.
     """
     sockets: list[socket.socket] = []
     with select.epoll() as poller, contextlib.ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""The host's ufw: its rules and settings, which are read from its files, and calls of its command."""
+"""Reads the rules and settings of the host's ufw from its files, and runs the `ufw` command."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class UfwRule(NamedTuple):
     Attributes:
         action: `allow`, `deny`, `reject` or `limit`, with a suffix such as `_log` if the rule logs.
         ports: the first and last port of each range.
-        is_narrowed: it also matches an interface or a source port.
+        is_narrowed: the rule is also restricted to an interface or a source port.
     """
 
     action: str
@@ -104,7 +104,10 @@ class Ufw:
         return find_program("ufw") is not None
 
     def run(self, *arguments: str) -> None:
-        """Run ufw, unless the disk is full: it would truncate its rules, report success, and block SSH after a boot."""
+        """Run the `ufw` command, or raise if the disk is full.
+
+        On a full disk, ufw would truncate its rule files, report success, and block SSH after the next boot.
+        """
         try:
             disk = os.statvfs(self._root / "etc/ufw")
         except OSError as error:

@@ -65,7 +65,7 @@ class NodeCredentials:
         return blocking_manager_channel(self.identity, address)
 
     def manager_addr(self) -> str:
-        """Return `host:port` of this node's manager; empty if the leader has assigned it the role of a worker."""
+        """Return `host:port` of the manager on this node; empty if the node's assigned role is worker."""
         return self.identity.advertise_addr if self._role is NodeRole.MANAGER else ""
 
     def save_managers(self, managers: Sequence[str]) -> None:

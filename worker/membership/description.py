@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 
 _KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, Capability.ROUTE_OPTIONS)
-"""Connections are still drained while tasks stop, and routes must outlast a reboot."""
+"""The capabilities that a leaving node still advertises: it drains connections, and keeps its routes over a reboot."""
 _MAX_RUNTIME_RETRY_S: Final = 300.0
 
 
@@ -96,7 +96,8 @@ class NodeDescriber:
     async def _report_routes(self, session: Session) -> None:
         """Report newly routed subnets to the managers, so that they do not allocate them to task networks.
 
-        Report new addresses too, which come with a route, so that the PROXY protocol's ports refuse them.
+        Also report new addresses, which always appear together with a route, so that the PROXY protocol ports refuse
+        connections from them.
         """
         async for _ in routes.watch_changes(self._clock):
             new = frozenset(self._runtime.routed_subnets()) - self._reported_subnets
@@ -110,12 +111,13 @@ class NodeDescriber:
         """Report to the managers when a firewall starts or stops blocking task traffic."""
         while (networks := self._runtime.networks) is not None:
             await networks.wait_for_check()
-            if networks.problems != self._reported_firewall_problems:  # perhaps while a session is being opened
+            # The problems may have changed while a session was being opened.
+            if networks.problems != self._reported_firewall_problems:
                 self._reported_firewall_problems = networks.problems
                 session.resend_description("the machine's firewall has changed")
 
     async def _report_ufw(self, session: Session) -> None:
-        """Report to the managers when the swarm's rules come into force in ufw, or cease to be."""
+        """Report to the managers when ufw starts or stops enforcing the swarm's rules."""
         while True:
             await self._firewall.wait_for_check()
             if self._firewall.report != self._reported_ufw:

@@ -82,7 +82,7 @@ class ClusterComponents:
         """
         Args:
             runtime: runs the tasks; it outlives cluster membership.
-            api: serves the calls that arrive through tunnels. `NodeCredentials` describes the later arguments.
+            api: serves the calls that arrive through tunnels. `NodeCredentials` describes the remaining arguments.
         """
         self._node_env, self._clock, self._runtime, self._role_watch = node_env, clock, runtime, role_watch
         self.runner = runtime.runner
@@ -255,7 +255,7 @@ class ClusterComponents:
         if self._runtime.networks is not None:
             self._runtime.networks.kernel_sync.set_blocked_overlays(node_ids)
 
-    # The session is created after the components that report through it.
+    # These methods forward to the session, which does not exist yet when the components that call them are created.
 
     def _report_security(self, security: NodeSecurity) -> None:
         self.session.report_security(security)

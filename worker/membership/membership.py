@@ -223,7 +223,8 @@ class Membership:
                 issuer=joined.issuer,
             )
             if joined.manages_firewall and joined.role is NodeRole.MANAGER:
-                await self._ufw.open_early(manager_rule(listen.port))  # it serves only once the leader reaches it
+                # Open the manager's port now, because a new manager serves only once the leader can reach it.
+                await self._ufw.open_early(manager_rule(listen.port))
             self._keys.save(identity)
             # Finish even if cancelled: the manager may become a voter at any moment, and its vote must not be lost.
             await run_to_completion(self._activate(identity))
@@ -289,7 +290,7 @@ class Membership:
             if manager:
                 manager = str(parse_address(manager, "the manager's address"))
                 await require_manager_at(self._identity, manager)
-            identity = self._identity  # only now, since a renewal may have replaced it
+            identity = self._identity  # read after the wait, since a certificate renewal may have replaced the identity
             if advertise:
                 port = parse_address(identity.advertise_addr or self._node_env.addr, "this node's address").port
                 address = parse_address(advertise, "the advertised address", port)

@@ -28,7 +28,7 @@ class NewClusterState:
 
 
 def _with_new_defaults(spec: ClusterSpec, feature_level: int) -> ClusterSpec:
-    """Fill in the settings whose default is not the one that the clusters of earlier releases keep."""
+    """Set the defaults that apply only to new clusters. Clusters created by earlier releases keep the old defaults."""
     if not spec.defaults and feature_level >= features.SAFE_DEFAULTS:
         spec = msgspec.structs.replace(spec, defaults=Defaults.SAFE)
     if spec.edge.large_headers is None and feature_level >= features.HEADER_LIMITS:

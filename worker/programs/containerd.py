@@ -1,7 +1,7 @@
-"""When a node restarts its containerd to take up an upgrade, and when the running containerd is a fault. Pure.
+"""Decides when to restart containerd after an upgrade, and when to report the running containerd as faulty. No I/O.
 
 containerd outlives swarmpyd, but starts the installed shim for each container. After an upgrade the old containerd may
-therefore be unable to start any. A restart affects no container, since each depends only on its own shim.
+therefore be unable to start any container. A restart affects no container, since each depends only on its own shim.
 
     time  event                                         decision
      0    apt replaces containerd and its shim          wait: the package manager is at work
@@ -22,7 +22,7 @@ from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.worker.programs.running import ProcessState
 
 STOPPED_AFTER_S: Final = 15.0
-"""How long containerd may be stopped before that is a fault. A task gives up on its node after twice as long."""
+"""How long containerd may be stopped before a fault is reported. A task waits twice as long for its node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class ContainerdObservation:
 
     Attributes:
         files: identifies the installed containerd, shim and runtime.
-        are_files_usable: all of those are known to run, and `is_downgrade` is known too.
+        are_files_usable: containerd, the shim and the runtime are known to run, and `is_downgrade` has been determined.
         is_installing: the package manager is at work.
         is_downgrade: the installed containerd is of an earlier release than the running one.
     """
@@ -44,11 +44,11 @@ class ContainerdObservation:
 
 
 class ContainerdUpgradePolicy:
-    """Decides from a series of observations. It never asks for the restart of a containerd that is not the node's own.
+    """Decides when to restart containerd, from a series of observations. An external containerd is never restarted.
 
     Attributes:
         fault: why the running containerd cannot start containers, or needs a reboot; None if all is well.
-        is_waiting: a restart is due soon, so the next check should not take long.
+        is_waiting: a restart is due soon, so the caller should check again shortly.
     """
 
     def __init__(self, socket: str, *, is_own: bool) -> None:
@@ -74,7 +74,7 @@ class ContainerdUpgradePolicy:
         elif self._stopped_since_s is None:
             self._stopped_since_s = now_s
         self.fault = self._find_fault(now_s)
-        is_new = observation.files != self._restarted_for  # a second restart would not help
+        is_new = observation.files != self._restarted_for  # restarting twice for the same files would not help
         is_safe = self._is_own and observation.are_files_usable and not observation.is_downgrade
         self.is_waiting = is_outdated and is_new and is_safe
         return self.is_waiting and not observation.is_installing and observation.files == previous.files

@@ -1,4 +1,4 @@
-"""Whether an installed program works. It is run only when it may have changed, so an idle node starts no process."""
+"""Tests whether an installed program works. A test runs only after a possible change, so an idle node runs none."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class InstalledProgram:
         environ: has the PATH to search.
         path: empty if the program is missing.
         fault: what is wrong with it; None if it works.
-        is_broken: it exists but does not run. Its repair may leave no trace in the fingerprint.
+        is_broken: the program exists but does not run. A repair may not change the fingerprint.
         fingerprint: identifies the files that were last tested; None before the first test.
     """
 
@@ -80,16 +80,16 @@ class InstalledProgram:
         return locate(self.program, self.environ)
 
     async def _run(self, path: str) -> tuple[str, str] | None:
-        """Return why the program does not run, or an empty string, and its output; None if the test is inconclusive."""
+        """Run the program's test. Return the problem (empty if none) and the output, or None if it is inconclusive."""
         command = (path, *self.program.test_arguments)
         try:
-            # The session ends a wrapper script's children too, which would keep its output open.
+            # With its own session, a wrapper script is killed with its children, which would keep its output open.
             result = await run_process(*command, timeout_s=TEST_TIMEOUT_S, start_new_session=True)
         except TimeoutError:
             return f"does not finish `{' '.join(command)}`", ""
         except OSError as error:
             return None if is_shortage(error) else (f"does not run ({path}: {error.strerror})", "")
-        if result.returncode == -signal.SIGKILL:  # as by the OOM killer
+        if result.returncode == -signal.SIGKILL:  # probably the OOM killer, which says nothing about the program
             return None
         if result.returncode:
             detail = sanitize_text(result.stderr.decode(errors="replace")[:_MAX_OUTPUT_LENGTH])
@@ -100,7 +100,8 @@ class InstalledProgram:
         program = self.program
         if not program.package:
             return ProgramFault(program.name, problem, program.uses, action=f"install {program.name} again")
-        is_shared = not CONTAINERD_USES.isdisjoint(program.uses)  # Debian's packages would replace Docker's
+        # For containerd's programs, name the package that is installed: Debian's packages would replace Docker's.
+        is_shared = not CONTAINERD_USES.isdisjoint(program.uses)
         owner = await packages.find_owner(Path(program.name).name) if is_shared else ""
         is_unpackaged = bool(path) and str(Path(path).parent) not in _PACKAGED_DIRECTORIES
         action = f"delete {path}" if is_unpackaged else ""

@@ -1,4 +1,4 @@
-"""The one owner of the question "which of this node's programs are unusable right now?"."""
+"""Tracks which of this node's programs, such as containerd and runc, are unusable right now."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from swarmpy.worker.programs.table import Program
 
 CHECK_INTERVAL_S: Final = 5.0
 UPGRADE_CHECK_INTERVAL_S: Final = 1.0
-"""The interval while containerd waits for its restart, or has just had it."""
+"""The check interval while a restart of containerd is pending or has just happened."""
 TEST_WAIT_S: Final = 3.0
 """How long a periodic check waits for tests. The node connects to the managers only after its first check."""
 MARK_RETRY_S: Final = 60.0
@@ -82,7 +82,7 @@ class ProgramMonitor:
         self._restart_containerd, self._clock = restart_containerd, clock
         self._retested_s: dict[str, float] = {}
         self._marking_fault: ProgramFault | None = None
-        self._is_downgrade: dict[object, bool] = {}  # for the latest installed files
+        self._is_downgrade: dict[object, bool] = {}  # keyed by fingerprint; holds only the latest files
         self._was_outdated = False
         self._lock = asyncio.Lock()
         self._changed = asyncio.Event()
@@ -107,9 +107,12 @@ class ProgramMonitor:
         )
 
     def warnings(self) -> list[str]:
-        """Return a message for each fault that matters on any node. Only the managers know which others do."""
+        """Return a warning for each fault in a program that every node needs.
+
+        Only the managers know whether this node needs the optional programs.
+        """
         optional = {ProgramUse.INIT, ProgramUse.MESH, ProgramUse.TRANSFERS, ProgramUse.BACKUPS}
-        if not self.can_serve_routes:  # the node's status of routes has `haproxy_problem`
+        if not self.can_serve_routes:  # the node's route status already reports `haproxy_problem`
             optional.add(ProgramUse.ROUTES)
         return [explain_faults([fault]) for fault in self.faults if optional.isdisjoint(fault.uses)]
 
@@ -144,17 +147,18 @@ class ProgramMonitor:
         await self._changed.wait()
 
     async def find_error(self, uses: Collection[str]) -> SwarmError | None:
-        """Return the error for work that needs programs for these uses, if one is unusable. It is usually immediate."""
+        """Return an error if a program needed for `uses` is unusable. It waits for a test only if a program changed."""
         if any(installed.has_changed for installed in self._installed_for(uses)):
             await self._check(uses, ())
         return self._error_for(uses)
 
     async def diagnose(self, uses: Collection[str], *, has_failed_start: bool = False) -> SwarmError | None:
-        """Like `find_error`, after such work has failed. The programs are tested again even if they look unchanged."""
+        """Like `find_error`, but for use after a failure: the programs are tested again even if they look unchanged."""
         now_s, suspects = self._clock.monotonic(), []
         for installed in self._installed_for(uses):
             if now_s >= self._retested_s.get(installed.program.name, now_s):
-                self._retested_s[installed.program.name] = now_s + CHECK_INTERVAL_S  # a crash loop fails more often
+                # Limit the rate of retests, since a crash loop would cause one for every failed start.
+                self._retested_s[installed.program.name] = now_s + CHECK_INTERVAL_S
                 suspects.append(installed)
         await self._check(uses, suspects, has_failed_start=has_failed_start)
         return self._error_for(uses)
@@ -175,14 +179,14 @@ class ProgramMonitor:
     async def _check(
         self, uses: Collection[str], suspects: Collection[InstalledProgram], *, has_failed_start: bool = False
     ) -> None:
-        """Test the suspects, and the changed programs for these uses. Any other program may hang without harm."""
+        """Test the suspects, and the changed programs needed for `uses`. Others are skipped, as they may hang."""
         self._follow_external_path()
         due = [installed for installed in self._installed_for(uses) if installed in suspects or installed.has_changed]
         await asyncio.gather(*(installed.test() for installed in due))
         await self._update_faults(has_failed_start=has_failed_start)
 
     async def _update_faults(self, *, has_failed_start: bool = False) -> None:
-        """Look at the running programs, and publish their faults together with the latest results of the tests."""
+        """Inspect the containerd and HAProxy processes, and publish their faults with the latest test results."""
         async with self._lock:
             await self._check_containerd(has_failed_start=has_failed_start)
             installed_haproxy = self._installed[table.HAPROXY.name]
@@ -233,7 +237,7 @@ class ProgramMonitor:
             self._containerd.record_restart()
 
     def _find_faults(self) -> Iterator[ProgramFault]:
-        """Yield a fault for each unusable program. If containerd's file is at fault, that explains its process too."""
+        """Yield a fault for each unusable program. Faults of containerd's binary and of its process are merged."""
         process_fault = self._containerd.fault
         for name, installed in self._installed.items():
             fault = installed.fault

@@ -1,4 +1,4 @@
-"""The host's package manager: whether it is at work, which package has a program, and keeping packages installed."""
+"""The host's package manager: whether it is running, which package has a program, and keeping packages installed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The long-running programs, containerd and HAProxy: whether one runs, and whether it is still the installed file."""
+"""Checks whether containerd or HAProxy is running, and whether the process still runs the installed binary."""
 
 from __future__ import annotations
 
@@ -79,9 +79,12 @@ def _listener_pid(socket_path: Path) -> int | None:
 
 
 def _is_outdated(executable: Path, installed: str) -> bool:
-    """Compare the contents, since reinstalling a package replaces its files with equal ones.
+    """Return whether a running executable differs from the installed program.
 
-    A script that starts the real program differs from it in any case, so then only a deleted executable counts.
+    The contents are compared, since reinstalling a package replaces its files with identical copies.
+
+    If the installed program is a wrapper script, the contents always differ. The process then counts as outdated only
+    if its executable was deleted.
     """
     if installed and executable.samefile(installed):
         return False

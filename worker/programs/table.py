@@ -28,9 +28,10 @@ class Program:
         package: the Debian package that provides it; empty if there is none.
         is_required: its absence is a fault even on a node that has never had it.
         candidates: the names or paths to look for, if not `name`. The first that exists is used.
-        find_defect: returns what is wrong with the program that printed this for `test_arguments`; empty if nothing is.
+        find_defect: takes the program's output for `test_arguments`, and returns what is wrong; empty if nothing is.
         requirement: what to install if `find_defect` finds something.
-        is_external: another program's containerd looks it up, on its own PATH.
+        is_external: the program is run by a containerd that swarmpy did not start, and is looked up on that
+            containerd's PATH.
     """
 
     name: str
@@ -71,7 +72,7 @@ def node_programs(runtimes: Mapping[str, str] | None, *, has_own_containerd: boo
 
     Args:
         runtimes: the binary of each OCI runtime, by the name that tasks use; None on a node without containers.
-        has_own_containerd: false if containerd is another program's, which may find its binaries elsewhere.
+        has_own_containerd: false if swarmpy did not start containerd, which may then find its binaries elsewhere.
     """
     programs = [
         HAPROXY,

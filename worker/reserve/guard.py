@@ -1,4 +1,4 @@
-"""The loop that keeps a reserve available, by evicting the task that grows into it.
+"""The loop that keeps a reserve of memory or process IDs free, by evicting the task that grows into it.
 
 The kernel's OOM killer cannot do that job. It acts only after the machine has thrashed, and it ranks single processes,
 so it kills a database rather than one of 25 smaller workers. Nothing in the kernel ends a task that takes all process
@@ -35,7 +35,7 @@ _log = structlog.get_logger()
 
 
 class ReserveGuard:
-    """Keeps `amount` of one resource available to the node; with None, the meter's default, and with 0, nothing."""
+    """Keeps `amount` of one resource free for the node. None selects the meter's default, and 0 turns the guard off."""
 
     def __init__(
         self, meter: Meter, amount: int | None, runner: TaskRunner, cgroups: CgroupManager, clock: Clock
@@ -45,12 +45,12 @@ class ReserveGuard:
         self._limit = 0
         self._has_new_limit = asyncio.Event()
         self._histories: dict[tuple[str, int], UsageHistory] = {}  # by task ID and run
-        self._evicted: set[tuple[str, int]] = set()  # one that cannot exit must not be chosen again
+        self._evicted: set[tuple[str, int]] = set()  # an evicted task that cannot exit must not be chosen again
 
     async def run(self) -> None:
         """Run until cancelled. An eviction waits for no thread or process, since a shortage may stall them all."""
         if self._amount == 0:
-            self._set_limit(None)  # a worker that was killed has left its limit
+            self._set_limit(None)  # a worker that was killed may have left its cgroup limit in place
             return
         await self._runner.recovered.wait()
         self._histories = {key: UsageHistory(is_new=False) for key in self._running_tasks()}
@@ -82,7 +82,7 @@ class ReserveGuard:
                 # No other task is evicted for what a victim leaves behind, such as files in the host's tmpfs.
                 reserve.accept(reading)
                 victim = None
-            # What a meter writes depends on the use as well as on the limit.
+            # The cgroup setting depends on the tasks' usage as well as on the limit, so rewrite it if either changes.
             change = max(abs(reserve.limit - self._limit), abs(reading.used_by_tasks - used_when_limited))
             if change > self._meter.tolerance // 2:
                 self._limit, used_when_limited = reserve.limit, reading.used_by_tasks
@@ -130,7 +130,8 @@ class ReserveGuard:
         while True:
             self._histories = {key: self._history(key) for key in self._running_tasks()}
             async for (task_id, _), history in iterate_cooperatively(self._histories.items()):
-                if used := self._used_by(task_id):  # after a failed read, all of its use would look like growth
+                # Skip a failed read (0), or the next sample would make all of the task's usage look like growth.
+                if used := self._used_by(task_id):
                     history.record(used)
             await self._clock.sleep(SAMPLE_INTERVAL_S)
 
@@ -158,6 +159,7 @@ async def keep_reserve(reserve_bytes: int | None, runner: TaskRunner, cgroups: C
             group.create_task(ReserveGuard(MemoryMeter(cgroup), reserve_bytes, runner, cgroups, clock).run())
         if cgroup and is_on:
             try:
-                lock_memory()  # or else a shortage would page out the code that ends it, and that sends heartbeats
+                # Otherwise a memory shortage would page out the code that evicts tasks and sends heartbeats.
+                lock_memory()
             except OSError as error:
                 _log.info("worker_memory_not_locked", error=str(error))

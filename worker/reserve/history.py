@@ -1,4 +1,4 @@
-"""A task's recent growth, from a history of its use that has a fixed size. Pure.
+"""Measures the recent growth of a task's resource usage, from a fixed-size history. No I/O.
 
 A database that warmed up an hour ago may have grown by more than a slow leak ever will, so the amount within a window
 cannot tell them apart. The shape can: a leak rises in every part of some window, and a warm-up in only a few.
@@ -53,7 +53,8 @@ class UsageHistory:
     def __init__(self, *, is_new: bool) -> None:
         """
         Args:
-            is_new: whether the task has just started from nothing. If not, its first sample is no growth.
+            is_new: whether the task has just started, with zero usage. If not, its first sample does not count as
+                growth.
         """
         self._peaks: list[list[int]] = [[0] if is_new else []]  # oldest first; each row's periods are twice as long
         self._samples = int(is_new)
@@ -82,7 +83,7 @@ class UsageHistory:
             return
         if self._samples <= _HALF_HOUR_SAMPLES:
             yield replace(_growth(_HALF_HOUR_SAMPLES, self._first_use, used, 0), is_ongoing=False)
-        earlier_peak = 0  # before the windows of the current row
+        earlier_peak = 0  # the highest usage before the time windows of the current row
         for level, row in reversed(list(enumerate(self._peaks))):
             if level == _HALF_HOUR_LEVEL and self._samples > _HALF_HOUR_SAMPLES:
                 yield replace(_growth(_HALF_HOUR_SAMPLES, row[0], used, earlier_peak), is_ongoing=False)
@@ -96,7 +97,10 @@ class UsageHistory:
 
 
 def _sustained_rises(peaks: list[int]) -> Iterator[tuple[int, int]]:
-    """Yield each number of final periods in which the peak always rose, with the most growth that may count for it."""
+    """Yield `(periods, max_growth)` for each long enough run of rising peaks that ends at the latest period.
+
+    `max_growth` caps the growth that counts for the run, at twice what its smallest rise would give.
+    """
     smallest_rise = max(peaks, default=0)
     for periods in range(1, len(peaks)):
         smallest_rise = min(smallest_rise, peaks[-periods] - peaks[-periods - 1])

@@ -13,7 +13,7 @@ from swarmpy.worker.reserve.policy import Reading
 from swarmpy.worker.task.outcome import format_size
 
 _MAX_BURST_BYTES: Final = 2 << 30
-"""What tasks can allocate between two readings. With more available, a limit would only slow down their file I/O."""
+"""The most that tasks can allocate between two readings. With more memory free, a limit would only slow file I/O."""
 
 
 class Meter(Protocol):
@@ -48,8 +48,8 @@ class Meter(Protocol):
 class MemoryMeter:
     """Memory and swap together, without the caches that the kernel can reclaim.
 
-    The limit applies to resident memory, so that the tasks are swapped out and the node is not. If they exceed it all
-    the same, they cannot be swapped, or not fast enough, and free swap no longer counts as available.
+    The limit applies to resident memory, so that the tasks are swapped out and the node is not. If the tasks exceed the
+    limit anyway, swapping is impossible or too slow, so free swap no longer counts as available.
     """
 
     reason = Reason.OUT_OF_MEMORY
@@ -67,12 +67,13 @@ class MemoryMeter:
         high_bytes = self._high_bytes
         is_over_limit = high_bytes and _read_use(f"{self.cgroup}/memory.current") >= high_bytes + self.tolerance
         self._usable_swap_bytes = 0 if is_over_limit else memory.free_swap_bytes
-        # MemAvailable sets aside up to half of the page cache. That is part of the reserve, not additional to it.
+        # MemAvailable leaves out up to half of the page cache. Count all of it, since the reserve already covers the
+        # cache.
         available_bytes = max(memory.available_bytes, memory.page_cache_bytes) + self._usable_swap_bytes
         return Reading(memory.total_bytes, available_bytes, self.used_by(self.cgroup))
 
     def default_reserve(self, total: int) -> int:
-        """Return enough for the page cache of running programs, and for a login."""
+        """Return a reserve that is large enough for the page cache of running programs, and for an admin to log in."""
         return min((128 << 20) + total // 100, total // 6, 512 << 20)
 
     def used_by(self, cgroup: Path) -> int:
@@ -88,14 +89,15 @@ class MemoryMeter:
 
     def set_limit(self, limit: int | None) -> None:
         if not self._is_v2:
-            return  # it has no limit that slows tasks down instead of killing the largest process
+            return  # cgroup v1 has no `memory.high`, only a hard limit that kills the largest process
         high_bytes = None
         if limit is not None:
             in_ram_bytes = resident_bytes(read_file(f"{self.cgroup}/memory.stat"))
             growth_bytes = limit - self.used_by(self.cgroup) - self._usable_swap_bytes
             if growth_bytes < _MAX_BURST_BYTES:
                 kept_bytes = min(in_ram_bytes + 2 * self.tolerance, self._high_bytes or limit)
-                high_bytes = max(in_ram_bytes + growth_bytes, kept_bytes)  # no other program squeezes the tasks out
+                # `kept_bytes` is a floor, so that another program's growth does not push the tasks out of RAM.
+                high_bytes = max(in_ram_bytes + growth_bytes, kept_bytes)
         (self.cgroup / "memory.high").write_text(str(high_bytes or "max"))
         self._high_bytes = high_bytes
 
@@ -116,7 +118,7 @@ class ProcessMeter:
         total = min(int(Path(self._proc, "sys/kernel", name).read_bytes()) for name in ("pid_max", "threads-max"))
         existing = int(Path(self._proc, "loadavg").read_bytes().partition(b"/")[2].partition(b" ")[0])
         available = total - existing
-        for container in (Path(self._sys, "fs/cgroup"), Path(self._sys, "fs/cgroup/pids")):  # in cgroup v2, and in v1
+        for container in (Path(self._sys, "fs/cgroup"), Path(self._sys, "fs/cgroup/pids")):  # the v2 and the v1 path
             if (limit := read_number(f"{container}/pids.max")) is not None:
                 total, available = min(total, limit), min(available, limit - self.used_by(container))
         return Reading(total, available, self.used_by(self.cgroup))

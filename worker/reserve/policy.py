@@ -22,7 +22,7 @@ from swarmpy.worker.reserve.history import LAST_MINUTE_S, Growth
 MAX_INTERVAL_S: Final = 0.5
 MIN_INTERVAL_S: Final = 0.05
 NEVER_KILLED: Final = -1000
-"""The OOM score adjustment that exempts a task, as it does from the kernel's OOM killer."""
+"""The OOM score adjustment that exempts a task from eviction, and from the kernel's OOM killer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +51,9 @@ class _Score:
     """A task's weighted growth.
 
     Attributes:
-        growth: the most in any window.
-        new_growth: the most that is ongoing and exceeds the task's earlier peaks.
-        rate: per second, the highest among the windows with significant growth; 0 if there is none.
+        growth: the largest growth in any time window.
+        new_growth: the largest growth that is still ongoing and exceeds the task's earlier peaks.
+        rate: the highest growth per second among the windows with significant growth; 0 if there is no such window.
     """
 
     task: Candidate
@@ -63,7 +63,7 @@ class _Score:
 
 
 class Reserve:
-    """Tracks the readings of one resource.
+    """Decides from the readings of one resource when the tasks have grown into its reserve, and which task to evict.
 
     Attributes:
         limit: the use at which the kernel should hold the tasks back until the next reading. It is well above the use
@@ -104,9 +104,10 @@ class Reserve:
     def choose_victim(self, candidates: Iterable[Candidate], reading: Reading) -> Candidate | None:
         """Return the task to evict; None if the choice can wait, or if all tasks are exempt or tiny.
 
-        Growth is significant if it amounts to half of the reserve. While the other half is left, only a task with
-        significant growth and without data is evicted. So a small job may finish on a server that is nearly full, a
-        database may finish warming up, and a leak has to show itself before anything else is blamed for it.
+        Growth is significant if it amounts to half of the reserve. While at least half of the reserve is still free,
+        only a task with significant growth and without data is evicted. So a small job may finish on a server that is
+        nearly full, a database may finish warming up, and a leak has to show itself before anything else is blamed for
+        it.
         """
         eligible = [task for task in candidates if task.used >= self._noise and task.oom_score_adj > NEVER_KILLED]
         over_reservation = [task for task in eligible if task.used > task.reserved]
@@ -120,7 +121,8 @@ class Reserve:
         if growing := [score for score in scores if score.rate]:
             fastest = max(growing, key=lambda score: (score.rate, score.task.used)).task
             largest = max(growing, key=lambda score: score.new_growth).task
-            # A database that warms up is faster than a slow leak, so it has to lead in the amount as well.
+            # A database that warms up grows faster than a slow leak. So a task with data is chosen for its rate only if
+            # no task without data has the largest growth.
             return largest if fastest.has_data and not largest.has_data else fastest
         first = max(scores, key=self._order_small_growth, default=None)
         return first.task if first else None
@@ -144,9 +146,10 @@ class Reserve:
     def _weigh(self, task: Candidate, growth: Growth, regained_weight: float = 1 / 4) -> float:
         """Return how much a task's growth counts against it.
 
-        A return to an earlier peak counts little, since the use of many programs oscillates, but it does count, since
-        a leak may follow a peak. Growth that may have ended is never significant. A task with data needs a recovery,
-        so it counts half, and its usual swings count no more than the tolerance, however large they are.
+        A return to an earlier peak has a low weight, since the usage of many programs oscillates. The weight is not
+        zero, since a leak may follow a peak. Growth that may have ended is never significant. A task with data needs
+        crash recovery after an eviction, so its growth counts half, and its usual swings count no more than the
+        tolerance.
         """
         swing = growth.regained * regained_weight
         amount = growth.amount - growth.regained + (min(swing, self._tolerance) if task.has_data else swing)

@@ -95,7 +95,7 @@ class TaskSecretAndConfigFiles:
 
         Args:
             owner: the uid and gid of the task's user.
-            copies: gets the writable archives.
+            copies: the place on disk where the writable archives are unpacked.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if an archive is invalid.
@@ -116,7 +116,7 @@ class TaskSecretAndConfigFiles:
                     raise SwarmError(Code.RESOURCE_EXHAUSTED, message) from error
             return copies.paths(writable) | self._store.write_trees(assignment.id, trees, owner)
 
-        # A cancelled task is released next, which must not race with the thread.
+        # Finish even if cancelled: the task is released next, and the release must not race with the thread.
         return await run_to_completion(asyncio.to_thread(write))
 
     def _render_template(self, assignment: Assignment, template: FileReference) -> bytes:
@@ -148,7 +148,7 @@ class TaskSecretAndConfigFiles:
         return self._store.directory(task_id)
 
     async def delete_unpacked(self, task_id: str) -> None:
-        """Delete a stopped task's unpacked files, of which there may be too many for `release` on the event loop."""
+        """Delete a stopped task's unpacked files in a thread. In `release`, that could block the event loop."""
         if self._store.has_trees(task_id):
             await run_to_completion(asyncio.to_thread(self._store.delete_trees, task_id))
 

@@ -149,7 +149,9 @@ class SecretAndConfigDataStore:
     def write_trees(
         self, task_id: str, archives: Mapping[str, Sequence[TreeEntry]], owner: tuple[int, int]
     ) -> dict[str, Path]:
-        """Create a task's read-only trees, unless that was done, and return where, by target. Slow: use a thread.
+        """Unpack a task's read-only archives, unless they are already unpacked. Slow: use a thread.
+
+        Return each directory by its mount target.
 
         Args:
             owner: the uid and gid of the task's user.

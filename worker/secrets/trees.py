@@ -1,4 +1,4 @@
-"""The file trees that are unpacked from archives for one task. The functions block."""
+"""The file trees that are unpacked from archives for one task. All functions do blocking I/O."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ class WritableTree(NamedTuple):
     unpacked_ns: int
 
     def directory_mode(self, uid: int) -> int:
-        """Return the mode of its directories, if the task starts as this user.
+        """Return the mode of the tree's directories, for a task that starts as the user `uid`.
 
-        Root may drop to any user, who must be able to create files too. Programs such as sshd and logrotate refuse
-        such directories for their configuration, and MySQL ignores a file that anyone may write.
+        A task that starts as root may switch to any user, so its directories are world-writable. `/etc` and `.ssh` are
+        exceptions: sshd and logrotate refuse world-writable directories, and MySQL ignores world-writable files.
         """
         parts = PurePosixPath(self.target).parts
         return 0o777 if uid == 0 and parts[1:2] != ("etc",) and ".ssh" not in parts else 0o755
@@ -32,12 +32,13 @@ class WritableTree(NamedTuple):
 def write_tree(
     entries: Iterable[TreeEntry], root: Path, owner: tuple[int, int], writable: WritableTree | None = None
 ) -> None:
-    """Create the result of `unpack_tree` at `root`.
+    """Write the entries that `unpack_tree` returned into the directory `root`.
 
-    The files get the present time, so that HTTP caches notice a new version, and also a rollback.
+    The files get the current modification time, so that HTTP caches notice a new version, and also a rollback.
 
     Args:
-        owner: the uid and gid of the task's user, who gets the files that others may not read, or all if `writable`.
+        owner: the uid and gid of the task's user, who becomes the owner of the files that are not world-readable, or of
+            all files if `writable`.
     """
     for entry in entries:
         path = root / os.fsdecode(entry.path)
@@ -60,7 +61,7 @@ def write_tree(
 class WritableCopies:
     """A task's writable copies of its archives, in `tasks/<id>/files/`. They are on disk, since they can grow.
 
-    The directory's own modification time is that of all unchanged files.
+    The directory has the same modification time as the unpacked files, so a file with another time has been changed.
     """
 
     def __init__(self, task_directory: Path) -> None:
@@ -72,19 +73,20 @@ class WritableCopies:
         return {target: self.root / str(number) for number, target in enumerate(targets)}
 
     def create(self, trees: Mapping[str, Iterable[TreeEntry]], owner: tuple[int, int]) -> None:
-        """Create the copies, unless that was done. Raises OSError."""
+        """Create the copies, unless they already exist. Raises OSError."""
         if self.root.exists():
             return
         remove_tree(self._temporary)
         self._temporary.mkdir(mode=0o700)
-        unpacked_ns = (int(time.time()) - 1) * 10**9  # earlier than any write, however coarse the file system's times
+        # Backdate the files, so that any write changes their mtime even on a file system with coarse timestamps.
+        unpacked_ns = (int(time.time()) - 1) * 10**9
         for target, path in self.paths(trees).items():
             write_tree(trees[target], self._temporary / path.name, owner, WritableTree(target, unpacked_ns))
         os.utime(self._temporary, ns=(unpacked_ns, unpacked_ns))
         self._temporary.rename(self.root)
 
     def delete(self) -> None:
-        remove_tree(self.root, ignore_error)  # what is left goes with the task's directory
+        remove_tree(self.root, ignore_error)  # any leftovers are deleted with the task's directory
 
 
 def create_mount_point(root: Path, relative: str, *, is_directory: bool) -> None:

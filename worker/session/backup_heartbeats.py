@@ -8,9 +8,9 @@ Giving up a dead connection and finding another path takes longer than the leade
     7 s    TCP gives up the session; a follower names the leader, and the node tries to connect to it
     12 s   that has timed out, so a follower relays the session, and these heartbeats stop
 
-They also reach a new leader within a period, however long the session's backoff has grown. With a longer period, as in
-a large swarm, a new leader waits long enough for the session. They then end once the node must have been marked down,
-so that thousands of returning nodes do not connect to every manager.
+These backup heartbeats also reach a new leader within one period, however long the session's backoff has grown. With a
+longer period, as in a large swarm, a new leader waits long enough for the session itself. The backup heartbeats then
+stop once the node must have been marked down, so that thousands of returning nodes do not connect to every manager.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from swarmpy.rpc.status import TO_ANY_LEADER
 
 SILENT_AFTER_PERIODS: Final = 1.5
 LEAD_TIME_S: Final = 3.0
-"""With a long period, they start only this long before the timeout. They would add to the load of a slow leader."""
+"""With a long period, backup heartbeats start only this long before the timeout, to spare a slow leader the load."""
 _ROUND_TRIP_STEPS: Final = 10
 """About how many iterations of the event loop it takes to send a heartbeat and to read its acknowledgement."""
 
@@ -41,7 +41,7 @@ class BackupHeartbeats:
     """Sends a heartbeat every period for as long as the leader acknowledges none over the session.
 
     Args:
-        managers: returns the addresses to use. It leaves out the session's, which has a connection or an attempt.
+        managers: returns the addresses to send to, without the manager that the session is connected or connecting to.
     """
 
     def __init__(self, managers: Callable[[], Sequence[str]], boot_id: str, clock: Clock) -> None:
@@ -58,7 +58,7 @@ class BackupHeartbeats:
         return self.period_s > ClusterSpec().heartbeat_period_s and silent_s > MAX_MISSED_IN_PARTITION * self.period_s
 
     def on_session_start(self, period_s: float, *, acks_heartbeats: bool) -> None:
-        """Note a new session. With a leader of an earlier release, it counts as acknowledged until it ends."""
+        """Record a new session. If its leader is too old to acknowledge heartbeats, none are needed until it ends."""
         self.period_s, self._expects_acks = period_s, acks_heartbeats
         self.on_ack()
         self._changed.set()
@@ -70,7 +70,7 @@ class BackupHeartbeats:
             self._changed.set()
 
     def on_ack(self, period_s: float = 0.0) -> None:
-        """Note an acknowledgement. The leader names a longer period if the swarm has grown since the session began."""
+        """Record an acknowledgement. It carries a longer period if the swarm has grown since the session began."""
         if self.has_given_up:
             self._changed.set()
         self.period_s = period_s or self.period_s
@@ -90,7 +90,7 @@ class BackupHeartbeats:
     async def _wait_for_silence(self, duration_s: float) -> None:
         """Wait, and allow more time if this process is busy: the acknowledgement may be waiting unread.
 
-        New connections would only add to its load.
+        Opening backup connections would only add to the load of this process.
         """
         due_s = self._clock.monotonic() + duration_s
         await wait_with_timeout(self._clock, duration_s, self._changed.wait())
@@ -102,7 +102,7 @@ class BackupHeartbeats:
         return self._acknowledged_s + silence_s - self._clock.monotonic()
 
     async def _send_while_silent(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
-        """Try all managers at once, and then keep to one that works, so that the leader gets each heartbeat once."""
+        """Send through all managers, then only through one that works, so that the leader gets no duplicates."""
         channels: dict[str, grpc.aio.Channel] = {}
         working: list[str] = []
         async with AsyncExitStack() as stack:
@@ -117,7 +117,7 @@ class BackupHeartbeats:
                 working = [address for address, send in sends.items() if send.result()]
 
     async def _send(self, channel: grpc.aio.Channel) -> bool:
-        """Return whether the leader has accepted a heartbeat. The session reports why managers cannot be reached."""
+        """Send one heartbeat, and return whether the leader accepted it. Errors are left for the session to report."""
         stub, request = dispatcher_pb2_grpc.DispatcherStub(channel), pb.BeatRequest(boot_id=self._boot_id)
         try:
             await stub.Beat(request, timeout=self.period_s, metadata=TO_ANY_LEADER, wait_for_ready=True)

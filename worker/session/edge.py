@@ -40,8 +40,8 @@ STATE_FILE: Final = "worker/routes.msgpack"
 class RouteUpdateForwarder:
     """Passes updates of routes to the controllers, and their combined status and counters to the session.
 
-    The first controller stores the routes. A second one serves them on the ports with the PROXY protocol, once the
-    swarm has those. A node whose HAProxy is unusable gets no routes, but reports that problem.
+    The first controller stores the routes. A second controller serves them on the PROXY protocol ports, if the swarm
+    has such ports. A node whose HAProxy is unusable gets no routes, but reports that problem.
     """
 
     def __init__(
@@ -120,7 +120,8 @@ class RouteUpdateForwarder:
 
     async def take_route_sample(self) -> RouteSample | None:
         samples = [sample for controller in self._controllers if (sample := await controller.take_route_sample())]
-        rows = tuple(row for sample in samples for row in sample.rows)  # the leader adds up those of one route
+        # The leader sums the rows that belong to the same route.
+        rows = tuple(row for sample in samples for row in sample.rows)
         return RouteSample(samples[0].elapsed_s, rows) if samples else None
 
     async def read_route_traffic(self) -> list[RouteTraffic]:
@@ -135,7 +136,10 @@ class RouteUpdateForwarder:
         self._report(status)
 
     def _share_state(self, revision: int) -> None:
-        """Pass the routes to the second controller. It is created if it has ports to open, or an HAProxy to stop."""
+        """Pass the routes to the second controller, which serves the PROXY protocol ports.
+
+        That controller is created only if it has ports to open, or an HAProxy to stop.
+        """
         if (state := self._controllers[0].state) is None:
             return
         config = self._node_env.state_dir / "run" / haproxy.PROXY_PROTOCOL_CONFIG

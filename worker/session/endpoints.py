@@ -183,7 +183,7 @@ class EndpointUpdateForwarder:
             table.set_unreachable_nodes(node_ids)
 
     def set_blocked_overlays(self, node_ids: frozenset[str]) -> None:
-        """Tell the data plane's DNS server which nodes overlay networks do not reach."""
+        """Tell the data plane's DNS server which nodes cannot be reached over overlay networks."""
         self._blocked_overlays = node_ids
         self._unreachable_changed.set()
 

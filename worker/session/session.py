@@ -93,7 +93,7 @@ def retry_delay_s(failed_rounds: int, returning_period_s: float, rng: random.Ran
 
     Args:
         failed_rounds: the result of `ManagerSelector.record_end`.
-        returning_period_s: the heartbeat period, if this node of a large swarm has been marked down; otherwise 0.
+        returning_period_s: the heartbeat period if the swarm is large and has marked this node down; otherwise 0.
     """
     if returning_period_s and (failed_rounds or was_open):
         return rng.uniform(0.0, RETURN_SPREAD_PERIODS * returning_period_s)
@@ -142,12 +142,14 @@ class ManagerSelector:
         """
         if settled:
             self._discovered = ()
-            if self._current in managers:  # a timeout on a dead leader would use up the new leader's grace period
+            # Try the next manager first. Timing out on a dead leader would use up the new leader's grace period.
+            if self._current in managers:
                 self._index = managers.index(self._current) + 1
         self._redirect = ""
         if isinstance(error, NotLeaderError):
             self._leader, self._discovered = error.leader, error.managers
-            if error.leader != self.unreachable_leader:  # otherwise this follower cannot relay, but the next one may
+            # A redirect to the unreachable leader is ignored: this follower cannot relay, but the next follower may.
+            if error.leader != self.unreachable_leader:
                 self._redirect, self.unreachable_leader = error.leader, ""
         elif self._current == self._leader:
             self.unreachable_leader = self._leader if isinstance(error, ManagerUnreachableError) else ""

@@ -71,7 +71,11 @@ class ContainerApi:
         self._pause_locks: WeakValueDictionary[str, SharedLock] = WeakValueDictionary()
 
     def pause_lock(self, container_id: str) -> SharedLock:
-        """Return the lock that a backup or a commit holds while it has a container paused. Execs share it to start."""
+        """Return a container's pause lock.
+
+        A backup or a commit holds it exclusively while the container is paused. An exec holds it shared while it
+        starts.
+        """
         return self._pause_locks.setdefault(container_id, SharedLock())
 
     # Queries.
@@ -97,7 +101,7 @@ class ContainerApi:
         """
         names_by_id = {record.id: record.name for record in self.manager.records.values()}
         names_by_id.update((task.id, task.name) for task in self._service_tasks().values())
-        # Programs look up their own container by their hostname. Of a replica's tasks, that is the running one.
+        # Programs look up their own container by hostname. A replica's tasks share one, so choose the running task.
         named = (task.id for task in self._service_tasks().values() if ref and task.hostname == ref)
         running = [task_id for task_id in named if (status := self.runner.status(task_id)) and status.pid]
         return resolve_container_ref(ref, names_by_id, running)
@@ -276,7 +280,8 @@ class ContainerApi:
             raise SwarmError(Code.DEADLINE_EXCEEDED, error_message, retryable=False) from error
         current = self.manager.records.get(record.id)
         if current is not None and current.started_run < run:
-            if fault := self._program_fault(record.id):  # the runner would try again until the node is repaired
+            # Fail now, because the runner would retry the start until the node is repaired.
+            if fault := self._program_fault(record.id):
                 self.manager.request_stop(record.id)
                 raise precondition(fault, Reason.PROGRAM_FAULT)
             message = current.error or f"container {record.name} was stopped before it was started"

@@ -61,5 +61,5 @@ async def paused(api: ContainerApi, container_id: str) -> AsyncIterator[None]:
                 await tasks.pause(container_id)
                 yield
             finally:
-                # Nothing else would resume it, so this must outlast a cancellation and a restart of containerd.
+                # Nothing else would resume the container, so this must survive a cancellation or a containerd restart.
                 await asyncio.shield(call_with_retry(lambda: tasks.resume(container_id)))

@@ -232,7 +232,7 @@ def resolve_container_ref(ref: str, names: Mapping[str, str], with_hostname: Col
 
     Args:
         names: the name of each container, by id.
-        with_hostname: the ids of the containers that have `ref` as their hostname, which counts last.
+        with_hostname: the ids of the containers that have `ref` as their hostname, a match that is tried last.
 
     Raises:
         SwarmError: NOT_FOUND; INVALID_ARGUMENT if the prefix is ambiguous.

@@ -153,13 +153,15 @@ class HealthMonitor:
     async def _watch_ports(
         self, tracked: TrackedTask, executor: Executor, check: HealthCheckConfig, wait: ListeningPortTracker
     ) -> None:
-        """Probe the closed ports until each has a listener, and set the task's readiness from that."""
+        """Probe the closed ports until each has a listener, and update the task's readiness after each probe."""
         while wait.closed or not wait.ready:
             output = await self._probe_ports(tracked, executor, check, wait)
             if wait.ready and (due := _due_smoke_test(tracked, wait)):
                 tracked.closed_ports = (*wait.closed, due[1].target_port)
                 await self._pass_smoke_test(tracked, executor, *due, has_check=False)
-            if wait.closed or wait.ready:  # in probation they stay closed, which keeps traffic away but names resolving
+            # During probation, the ports stay reported as closed. The task then gets no traffic, but its DNS names
+            # resolve.
+            if wait.closed or wait.ready:
                 tracked.closed_ports = wait.closed
             verdict = HealthCheckStatus.HEALTHY if wait.ready else HealthCheckStatus.STARTING
             self._on_readiness_verdict(tracked, verdict, output or _IN_PROBATION)
@@ -186,7 +188,7 @@ class HealthMonitor:
         tracked.smoke_test, tracked.smoke_test_failure = None, ""
 
     def _start_port_check_if_due(self, tracked: TrackedTask) -> None:
-        """Start looking for closed ports in a task whose own checks have passed, since those may use loopback."""
+        """Start probing a task's ports once its own checks have passed. Those checks may have used only loopback."""
         check, executor = tracked.port_check, self._operations.executor(tracked)
         if check is not None and executor is not None and tracked.healthy and tracked.ready:
             assert self.group is not None, "monitors run while the runner does"
@@ -215,14 +217,14 @@ class HealthMonitor:
         if closed:
             ports = tuple(port for port in check.ports if port.target_port in closed)
             result = await self._probe(executor, tracked, replace(check, ports=ports, explain=explain))
-        # A task that passes its own checks gets the benefit of the doubt, such as a firewall that drops the probe.
+        # If a task has its own checks, only a refused port counts as closed, since a firewall may drop the probe.
         found = closed - result.refused if tracked.has_checks else result.listening
         wait.record(closed if result.passed else found, tracked.assignment.port_history, self._clock.monotonic())
         if explain or not wait.closed:
             history, own = tracked.assignment.port_history, (*check.ports, *tracked.status.host_ports)
             test = history.smoke_test if history is not None else None
             if test is not None and test.scheme and TargetPort(test.port) in wait.closed:
-                # For a route's port, the task's other target ports count as elsewhere too.
+                # If a route's port is closed, also report listeners on the task's other target ports.
                 own = tuple(port for port in own if port.target_port in wait.closed)
             tracked.other_listeners = describe_listeners(result.listeners, own, wait.closed)
             tracked.may_still_open = may_still_open(

@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 
 
 class PendingRestart(Model, frozen=True):
-    """An exit after which the task is restarted in place at the Unix time `due_at`, or else ends with `outcome`."""
+    """A planned in-place restart of an exited task at the Unix time `due_at`. If cancelled, it ends with `outcome`."""
 
     outcome: TaskOutcome
     history: LocalRestarts
@@ -39,7 +39,7 @@ class TaskRecord(Model, frozen=True):
     """The persisted state of one task.
 
     `boot_id` identifies the boot in which its process started, and `data_addr` is the address it was told to listen on.
-    `checks` and `failed_checks` hold the health log of a stopped task. For the later fields, see `TrackedTask`.
+    `checks` and `failed_checks` hold the health log of a stopped task. For the remaining fields, see `TrackedTask`.
     """
 
     assignment: Assignment

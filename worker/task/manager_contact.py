@@ -1,4 +1,7 @@
-"""A node's contact with its managers: how long an exit waits for them, and what users are told without them."""
+"""Tracks a node's contact with its managers.
+
+It decides how long an exited task waits for the managers' acknowledgement, and what users are told without them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.worker.task.state import NEVER
 
 FIRST_SESSION_WAIT_S: Final = 10.0
-"""How long a new worker waits for its first session if its predecessor had one. Its manager may be starting too."""
+"""How long a restarted worker waits for its first session, if it had one before. Its manager may be starting too."""
 
 RECONNECT_ADVICE: Final = "start or unlock the managers, or repair this node's connection to them"
 WAITS_AFTER_REBOOT: Final = (
@@ -40,13 +43,13 @@ def describe_ended_tasks(statuses: Mapping[str, TaskStatus]) -> str:
 
 
 class ManagerContact:
-    """Follows the worker's sessions. Markers in `run_dir` tell the next worker; without a directory there are none."""
+    """Tracks whether the worker has a session. Marker files in `run_dir`, if given, pass that to a restarted worker."""
 
     def __init__(self, clock: Clock, run_dir: Path | None = None) -> None:
         self._clock, self._run_dir = clock, run_dir
         self._session_wait_s = ACKNOWLEDGEMENT_WAIT_S
         self.has_shut_down = self._has_marker(TASKS_STOPPED)
-        """Whether swarmpyd has stopped all tasks since the last session. They then wait, as after a reboot."""
+        """Whether swarmpyd has stopped all tasks since the last session. The tasks then wait for a manager."""
         self._lost_s = -NEVER if self._has_marker(_WITHOUT_MANAGERS) else NEVER
         self._earliest_s = -NEVER if self.is_lost else clock.monotonic() + FIRST_SESSION_WAIT_S
 
@@ -71,7 +74,8 @@ class ManagerContact:
     def deadline_s(self, reported_s: float) -> float:
         """Return the monotonic time until which a report waits for its acknowledgement.
 
-        An open session proves nothing: a dead host is noticed only after seconds, and a leader may lack its quorum.
+        The deadline applies even while a session is open: a dead host is noticed only after seconds, and a leader may
+        lack its quorum.
         """
         return max(min(reported_s + self._session_wait_s, self._lost_s + ACKNOWLEDGEMENT_WAIT_S), self._earliest_s)
 

@@ -176,12 +176,14 @@ class TaskOperations:
             self._report_delay(tracked, error.message, error.reason)
             if not self._should_give_up(operation, tracked):
                 return True
-        if operation is TaskOperationKind.START and tracked.is_restarting:  # like an exit, so that it is tried again
+        # Treat a failed restart in place like an exit, so that it is tried again.
+        if operation is TaskOperationKind.START and tracked.is_restarting:
             tracked.process, tracked.failing_since_s = Process.EXITED, None
             tracked.ended = TaskExitResult(None, self._clock.now(), problem=error.message)
             return False
         tracked.process = Process.ABSENT
-        may_pass = error.retryable or error.reason is Reason.DATA_MISSING  # the task's successor waits for the data
+        # Missing data counts as temporary, because the task's successor waits for the data.
+        may_pass = error.retryable or error.reason is Reason.DATA_MISSING
         gave_up = is_nodes_fault or (may_pass and operation is TaskOperationKind.PREPARE)
         self._set_final_state(tracked, outcome_from_error(error, tracked.status.state), gave_up=gave_up)
         return False
@@ -221,7 +223,8 @@ class TaskOperations:
         )
         since_s = tracked.failing_since_s
         timed_out = since_s is not None and self._clock.monotonic() >= since_s + RETRY_TIMEOUT_S
-        # The holder of a port may be slow to stop. A start that containerd has left unfinished needs its repair.
+        # Keep waiting if another task holds the port, since it may be slow to stop. Also wait for the repair of a
+        # faulty program, since containerd may have left the start unfinished.
         must_wait = tracked.status.reason in (Reason.HELD_BY_OTHER_TASK, Reason.PROGRAM_FAULT)
         return can_reschedule and not tracked.assignment.local and timed_out and not must_wait
 
@@ -244,7 +247,7 @@ class TaskOperations:
             async with scope:
                 ports = await executor.prepare(assignment, tracked.status.host_ports)
         except MissingImageVolumesError as error:
-            if tracked.assignment is assignment:  # otherwise the response may have arrived meanwhile
+            if tracked.assignment is assignment:  # a newer assignment may already have the volumes' names
                 self._await_image_volumes(tracked, error)
             return
         except TimeoutError:
@@ -263,23 +266,29 @@ class TaskOperations:
         )
 
     async def _probe_previous_version(self, tracked: TrackedTask, executor: Executor) -> None:
-        """Send the smoke test to an old task. Even with stop-first, that runs until this task is prepared."""
+        """Send the smoke test to a task of the previous version, and record the HTTP status.
+
+        Even in a stop-first update, the old task runs until the new task is prepared.
+        """
         if (test := tracked.assignment.smoke_test) is not None and test.reference_port:
             port = HostPort(test.port, test.reference_port, address=test.reference_address)
             result = await executor.probe(tracked.assignment, (), smoke_test_request(test, port))
             tracked.status = msgspec.structs.replace(tracked.status, previous_http_status=status_of(result))
 
     def _await_image_volumes(self, tracked: TrackedTask, error: MissingImageVolumesError) -> None:
-        """Report the paths, and wait for the next assignment. If that lacks them too, the usual retries apply."""
+        """Report the paths that need a named volume, and wait for the next assignment.
+
+        If that assignment does not name the volumes either, the error is raised and retried as usual.
+        """
         if tracked.status.image_volumes == error.paths:
             raise error
         self.publish(tracked, save=False, image_volumes=error.paths)
         tracked.retry_at_s = self._clock.monotonic() + RETRY_TIMEOUT_S
 
     async def adopt_image_volumes(self, tracked: TrackedTask) -> None:
-        """Keep the data of a task that has started with anonymous volumes, as before an upgrade."""
+        """Name the anonymous volumes of a running task, as after an upgrade, so that its data is kept."""
         executor = self.executor(tracked)
-        for _ in range(_NAMING_ATTEMPTS):  # its release tries once more
+        for _ in range(_NAMING_ATTEMPTS):  # if all attempts fail, releasing the task tries once more
             try:
                 with error_boundary(f"name the volumes of task {tracked.id}"):
                     paths = await executor.adopt_image_volumes(tracked.assignment) if executor is not None else ()
@@ -305,7 +314,7 @@ class TaskOperations:
         started = await executor.start(tracked.assignment, tracked.status.host_ports)
         self.started += 1
         tracked.start_time = started.start_time
-        if tracked.is_restart_requested:  # while it was starting
+        if tracked.is_restart_requested:  # the request arrived during this start, which satisfies it
             tracked.is_restart_requested = tracked.is_interrupted = False
         if tracked.process is not Process.EXITED:
             tracked.process = Process.RUNNING
@@ -329,12 +338,14 @@ class TaskOperations:
     def publish_running(self, tracked: TrackedTask) -> None:
         """Report the task as RUNNING with its current readiness, if that has changed."""
         status = tracked.status
-        is_starting = tracked.is_restarting and not tracked.healthy  # its state is RUNNING since its first run
+        # A task that is restarted in place keeps the state RUNNING from its first run.
+        is_starting = tracked.is_restarting and not tracked.healthy
         ready = tracked.ready and not (is_starting or tracked.awaits_smoke_test or tracked.smoke_test_failure)
         problem = "" if ready else tracked.not_ready_reason or "waiting for the first readiness check"
         message, reason = "running", Reason.NONE if ready else tracked.reason
         fails_check = is_starting or bool(tracked.unhealthy) or (tracked.has_checks and not ready)
-        closed_ports = () if fails_check else tracked.closed_ports  # they would keep the task discoverable
+        # Report no closed ports if a check fails, because a task with closed ports stays in DNS.
+        closed_ports = () if fails_check else tracked.closed_ports
         if tracked.smoke_test_failure and not tracked.unhealthy:
             problem = tracked.smoke_test_failure
             reason = Reason.NONE if status.http_status in SLOW_START_STATUSES else Reason.SMOKE_TEST_FAILED
@@ -431,11 +442,12 @@ class TaskOperations:
             self.await_restart(tracked, pending)
 
     def _plan_restart(self, tracked: TrackedTask, outcome: TaskOutcome) -> PendingRestart | None:
-        """Return the restart in place that follows an exit unless the managers take over; None if there is none."""
+        """Plan an exited task's restart in place, in case no manager responds; None if it must not restart."""
         policy, ended, status = tracked.assignment.restart, tracked.ended, tracked.status
         if policy is None or ended is None or tracked.is_withdrawn or self._restart_obstacle(tracked):
             return None
-        if ended.exit_code is None and status.pid:  # what else the node has lost of it is unknown
+        # The exit status is lost, so other state of the task may be lost too.
+        if ended.exit_code is None and status.pid:
             return None
         if tracked.is_restart_requested:
             policy = msgspec.structs.replace(policy, policy=RestartPolicy(delay_s=0.0))
@@ -453,7 +465,10 @@ class TaskOperations:
         return restart and PendingRestart(outcome, restart.history, final.at + restart.delay_s)
 
     def await_restart(self, tracked: TrackedTask, pending: PendingRestart) -> None:
-        """Report an exit without ending the task. The new message makes the leader write, which takes a quorum."""
+        """Report an exit without ending the task, and schedule its restart in place.
+
+        The changed status message forces the leader to write, so an acknowledgement proves that it has a quorum.
+        """
         now_s, backoff_s = self._clock.monotonic(), pending.due_at - pending.history.exited_at
         tracked.pending_restart, tracked.exit_reported_s, tracked.acknowledged = pending, now_s, False
         tracked.backoff_until_s = now_s + min(pending.due_at - self._clock.now(), backoff_s)  # a clock may be set back
@@ -474,7 +489,7 @@ class TaskOperations:
             return
         _log.info("task_restarted_in_place", task=tracked.id, count=pending.history.count, error=pending.outcome.error)
         if tracked.status.ready_since and tracked.assignment.port_history is not None:
-            # It is its own predecessor, and has passed its probation and its smoke test.
+            # The task was ready before, so use its own ports as its history. It skips the probation and the smoke test.
             ports = dict.fromkeys(port.target_port for port in tracked.status.host_ports)
             served = tuple(port for port in ports if port not in tracked.closed_ports)
             history = PortHistory(served, tracked.closed_ports)
@@ -524,7 +539,8 @@ class TaskOperations:
         if tracked.unsaved and tracked.assignment.local:
             self.save(tracked)
         elif tracked.unsaved and tracked.acknowledged:
-            # The manager has the status, and the release may free the disk. An outdated record could rerun the task.
+            # The manager has the final status, so go ahead with the release, which may free disk space. Remove the
+            # outdated record, which could make the task run again.
             self._journal.remove(tracked.id)
         elif tracked.unsaved and not tracked.removed:
             self._journal.save(tracked.to_record())

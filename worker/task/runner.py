@@ -93,8 +93,8 @@ class TaskRunner:
             events: receives status changes of service tasks, and health changes of all tasks.
             is_kept: returns whether an ID without a task record belongs to a standalone container, which is no orphan.
             keep_log: saves a service task's log before its files are deleted; None deletes the log too.
-            starts: None on a node without containers.
-            contact: None knows nothing about earlier workers.
+            starts: observes the start of service containers; None on a node without containers.
+            contact: tracks the contact with the managers. The default has no state from earlier workers.
         """
         self.contact = contact or ManagerContact(clock)
         self._executors = executors
@@ -123,7 +123,10 @@ class TaskRunner:
         self._local_listeners.append(listener)
 
     def follow_down_tasks(self, listener: Callable[[frozenset[str]], None]) -> None:
-        """Tell `listener`, instead of any earlier one, which tasks are not ready while no manager can withdraw them."""
+        """Set the listener that gets the IDs of tasks that are not ready while the node has no managers.
+
+        No manager can then remove those tasks from the endpoints. The listener replaces any earlier listener.
+        """
         self._down_listener = listener
         listener(self._down_tasks)
 
@@ -178,7 +181,7 @@ class TaskRunner:
 
     @contextmanager
     def frozen(self, task_id: str) -> Iterator[None]:
-        """Suspend a task's health checks, and its stop with the grace period, while the caller has it paused."""
+        """Suspend a task's health checks, its stop and the stop's grace period while the caller has the task paused."""
         if (tracked := self._tasks.get(task_id)) is None:
             yield
             return
@@ -343,7 +346,7 @@ class TaskRunner:
                     state = max(tracked.status.state, TaskState.STARTING)
                     self._operations.publish(tracked, state=state, pid=found.started.pid)
                 self._watch(tracked)
-                self._adopt_image_volumes(tracked)  # the previous worker may not have finished that
+                self._adopt_image_volumes(tracked)  # the previous worker may not have renamed all volumes
         elif tracked.has_had_process:
             problem = "exit status lost: this node no longer has a record of its process"
             self._record_exit(tracked, TaskExitResult(None, self._clock.now(), problem=problem))
@@ -362,7 +365,8 @@ class TaskRunner:
         """Record that a user is about to stop a service's container, so that its exit is not taken for a success.
 
         Args:
-            restarts: it starts again in place and without a backoff, unless a manager replaces it. Otherwise it ends.
+            restarts: restart the container in place without a backoff, unless a manager replaces it. If false, the task
+                ends.
         """
         if tracked := self._tasks.get(task_id):
             tracked.is_interrupted, tracked.is_restart_requested, tracked.backoff_until_s = True, restarts, 0.0
@@ -450,7 +454,7 @@ class TaskRunner:
             self._last_evictions[eviction.reason] = tracked.assignment.short_name, self._clock.monotonic()
 
     def last_evicted(self, reason: Reason, max_age_s: float) -> str:
-        """Return the name of the last task that was evicted for this reason; empty if that is too long ago."""
+        """Return the name of the last task that was evicted for this reason; empty if older than `max_age_s`."""
         name, evicted_s = self._last_evictions.get(reason, ("", 0.0))
         return name if self._clock.monotonic() - evicted_s < max_age_s else ""
 

@@ -28,7 +28,7 @@ FIRST_INTERVAL_S: Final = 0.25
 MAX_FIRST_START_INTERVAL_S: Final = 1.0
 MAX_INTERVAL_S: Final = 30.0
 _INTERVAL_PER_AGE: Final = 0.1
-"""The interval grows with the task's age, so that a listener is noticed while its version is still being judged."""
+"""The poll interval as a share of the task's age. A listener is then noticed while its version is being judged."""
 _MAX_PORTS: Final = 8
 _log = structlog.get_logger()
 
@@ -46,7 +46,7 @@ class StartMonitor:
     ) -> None:
         """
         Args:
-            network_namespace: returns where a task's namespace is pinned; None on the host's network.
+            network_namespace: returns the path of a task's network namespace; None on the host's network.
             is_live: returns whether a task may still be running.
         """
         self._records = records
@@ -61,7 +61,7 @@ class StartMonitor:
                 tracked.unused_volumes |= await asyncio.to_thread(self._records.find_unused, names)
 
     async def before_start(self, tracked: TrackedTask) -> bool:
-        """Begin the task's first starts. Return whether there is anything to save and report about them."""
+        """Record a first start on each of the task's new volumes. Return whether there is state to save and report."""
         task = tracked.assignment
         with _logging_errors(tracked):
             if names := self._volumes(tracked):
@@ -74,7 +74,7 @@ class StartMonitor:
         return bool(tracked.first_start_until or tracked.half_initialized)
 
     async def after_exit(self, tracked: TrackedTask, *, has_finished: bool) -> None:
-        """Judge the first starts of a task that still has its network namespace."""
+        """Decide whether an exited task has initialized its new volumes. Its network namespace must still exist."""
         if not tracked.first_start_until:
             return
         with _logging_errors(tracked):
@@ -102,7 +102,8 @@ class StartMonitor:
         is_first, pid, started_s = bool(tracked.first_start_until), tracked.status.pid, self._clock.monotonic()
         while is_first or not _is_known_server(tracked.status):
             await self._clock.sleep(interval_s)
-            if tracked.process is not Process.RUNNING or tracked.status.pid != pid:  # a restart has its own monitor
+            # After a restart in place, another `watch` call observes the new process.
+            if tracked.process is not Process.RUNNING or tracked.status.pid != pid:
                 return
             if not is_first and _is_known_server(tracked.status):
                 return
@@ -120,7 +121,7 @@ class StartMonitor:
 
     async def _advance(self, tracked: TrackedTask, *, listens: bool) -> FirstStartProgress:
         status = tracked.status
-        # A database that has only a Unix socket never listens.
+        # A database with only a Unix socket never listens on a port, so being ready at the deadline counts as success.
         has_lasted = status.ready and not status.closed_ports and self._clock.now() >= tracked.first_start_until
         seen = StartObservations(has_succeeded=listens or has_lasted, was_ready=status.ready)
         progress = await asyncio.to_thread(self._records.advance, self._volumes(tracked), tracked.id, seen)
@@ -131,7 +132,10 @@ class StartMonitor:
         return self._written_volumes(tracked.assignment) if tracked.assignment.first_start_s else set()
 
     async def _find_listeners(self, tracked: TrackedTask) -> tuple[bool, tuple[int, ...]]:
-        """Return a task's `has_listened` and `listening_ports`. An import's temporary server is only on loopback."""
+        """Return a task's `has_listened` and `listening_ports`.
+
+        A loopback listener does not set `has_listened`: it may be the temporary server of a database's initial import.
+        """
         status = tracked.status
         if status.has_listened and status.listening_ports:
             return True, status.listening_ports
@@ -154,7 +158,7 @@ class StartMonitor:
 
 
 def _is_known_server(status: TaskStatus) -> bool:
-    """Return whether a task's ports beyond loopback are known: from this monitor, or from the check of its ports."""
+    """Return whether a task is known to listen beyond loopback, from this monitor or from the probes of its ports."""
     serves_a_port = status.ready and any(port.target_port not in status.closed_ports for port in status.host_ports)
     return serves_a_port or (status.has_listened and bool(status.listening_ports))
 
@@ -165,7 +169,7 @@ def _is_loopback(address: str) -> bool:
 
 @contextmanager
 def _logging_errors(tracked: TrackedTask) -> Iterator[None]:
-    """A full disk or a shortage of descriptors or threads must not keep a replica from its data."""
+    """Log errors instead of raising them. A full disk, or a lack of descriptors or threads, must not fail the task."""
     try:
         yield
     except (SwarmError, OSError, RuntimeError) as error:

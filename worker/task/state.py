@@ -45,7 +45,7 @@ class TaskStage(enum.IntEnum):
     PROVEN = enum.auto()  # running and healthy, but not yet reported as RUNNING
     RUNNING = enum.auto()
     EXITED = enum.auto()
-    RESTARTABLE = enum.auto()  # exited, and to be restarted in place unless a manager acknowledges that first
+    RESTARTABLE = enum.auto()  # exited; restarted in place unless a manager acknowledges the exit first
     ENDED = enum.auto()  # in a final state, but still holding files and ports
     RELEASED = enum.auto()
 

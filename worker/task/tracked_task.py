@@ -69,24 +69,24 @@ class TrackedTask:
     closed_ports: tuple[TargetPort, ...] = ()  # no listener yet
     other_listeners: str = ""  # where the program listens instead of on `closed_ports`
     may_still_open: bool = False  # its image exposes one of `closed_ports`
-    smoke_test: tuple[SmokeTest, HostPort] | None = None  # with the port to send it to, until it has passed
-    awaits_smoke_test: bool = False  # its own checks do not make it ready yet
+    smoke_test: tuple[SmokeTest, HostPort] | None = None  # the test and its port; None once it has passed
+    awaits_smoke_test: bool = False  # not ready until the smoke test passes, even if its own checks pass
     smoke_test_failure: str = ""
     has_checks: bool = False  # its own checks decide its readiness, and not its ports
-    port_check: HealthCheckConfig | None = None  # to start when those checks have passed
+    port_check: HealthCheckConfig | None = None  # the port probe that starts once its own checks have passed
     was_discoverable: bool = False  # if so, it may have connections
 
-    unused_volumes: frozenset[str] = frozenset()  # those that were new before it was prepared
-    first_start_until: float = 0.0  # the Unix time of the deadline, if it started on a new or empty volume
-    has_new_data: bool = False  # that volume is new, or the task has written to it
+    unused_volumes: frozenset[str] = frozenset()  # its volumes that were new before it was prepared
+    first_start_until: float = 0.0  # Unix deadline of its first start on a new or empty volume; otherwise 0
+    has_new_data: bool = False  # the volume of its first start is new, or the task has written to it
     half_initialized: tuple[str, ...] = ()
-    is_observed: bool = False  # by the start monitor
+    is_observed: bool = False  # the start monitor is watching it
     is_interrupted: bool = False  # a user has told its container to stop
 
     pending_restart: PendingRestart | None = None
-    exit_reported_s: float = 0.0  # when the managers were told about that exit
+    exit_reported_s: float = 0.0  # when the exit behind `pending_restart` was reported to the managers
     backoff_until_s: float = 0.0
-    is_restart_requested: bool = False  # by a user, whatever the restart policy says
+    is_restart_requested: bool = False  # a user asked for a restart, which overrides the restart policy
     is_restarting: bool = False  # it was restarted in place, and has not been ready since
     needs_reset: bool = False  # its executor still has the previous process
 
@@ -104,7 +104,7 @@ class TrackedTask:
     timer: Timer | None = None  # wakes it at the end of a WAIT step
     monitors: tuple[asyncio.Task[None], ...] = ()  # health and readiness monitors
     thawed: asyncio.Event | None = None  # set when its latest pause ends; None if never paused
-    is_briefly_paused: bool = False  # by a backup or a commit, and not by the user
+    is_briefly_paused: bool = False  # paused by a backup or a commit, not by the user
 
     @property
     def id(self) -> str:
@@ -117,7 +117,7 @@ class TrackedTask:
 
     @property
     def has_had_process(self) -> bool:
-        """Whether its executor must know of a process, running or not. During a restart in place there is none."""
+        """Whether the executor should know a process of the task, running or exited. During a restart it has none."""
         is_running = self.status.state == TaskState.RUNNING and bool(self.status.pid or not self.is_restarting)
         return is_running or self.process is Process.RUNNING or self.pending_restart is not None
 

@@ -145,7 +145,7 @@ class VolumeApi:
     async def prune(self, asked: PruneFilter, *, every: bool) -> PrunedVolumes:
         """Delete unused anonymous volumes, with `every` also named ones.
 
-        Like Docker, skips plugin volumes and volumes with driver options. Also skips those that services wait for.
+        Like Docker, skips plugin volumes and volumes with driver options. Also skips volumes that services still need.
         """
         reserved = await asyncio.to_thread(self._reserved) if every else ()
         removed = []

@@ -57,7 +57,7 @@ class VolumeCatalog:
 
     @contextlib.contextmanager
     def expecting_volume(self, stack: str) -> Iterator[None]:
-        """Make `wait_for_expected` wait for the end of this context, in which a stack may get a volume."""
+        """Mark a block in which a stack may get a new volume. `wait_for_expected` waits until the block ends."""
         self._expected[done := asyncio.Event()] = stack
         try:
             yield
@@ -66,7 +66,7 @@ class VolumeCatalog:
             done.set()
 
     async def wait_for_expected(self, stack: str) -> None:
-        """Wait for the volumes that a stack's stopped tasks may leave. The caller sets the deadline."""
+        """Wait for the volumes that rescue the files of a stack's stopped tasks. The caller sets the deadline."""
         for done in [done for done, owner in self._expected.items() if owner == stack]:
             await done.wait()
 

@@ -22,7 +22,10 @@ _CLOCK_MARGIN_S: Final = 1.0
 """File times come from a coarser clock than ours."""
 _MAX_PATH_BYTES: Final = 512 * 1024
 _RELIABLE_FILE_SYSTEMS: Final = (b"ext2/ext3", b"xfs", b"btrfs")
-"""Those known to record a write through a memory map, as `stat` names them; the first includes ext4. tmpfs does not."""
+"""File systems that update ctime on a write through a memory map, as `stat` names them.
+
+`ext2/ext3` includes ext4. tmpfs does not update ctime on such a write.
+"""
 
 
 def checkpoint(clock: Clock) -> float:
@@ -43,7 +46,7 @@ class PathSplitter:
         self._partial = b""
 
     def split(self, chunk: bytes) -> list[bytes]:
-        """Return the paths that end in this chunk. Raises INVALID_ARGUMENT if one does not end."""
+        """Return the paths that end in this chunk. Raises INVALID_ARGUMENT if a path is too long."""
         *complete, self._partial = (self._partial + chunk).split(b"\0")
         if len(self._partial) > _MAX_PATH_BYTES:
             raise invalid("the volume has a path that is too long")
@@ -57,12 +60,13 @@ class ChangeTracker:
         self._directories: dict[str, tuple[float, set[int]]] = {}
 
     async def send(self, name: str, directory: Path, since: float, until: float, sink: Sink, *, is_final: bool) -> None:
-        """Send the NUL-terminated paths of the changed files, and of the directories whose files may all be others.
+        """Send the NUL-terminated paths of the changed files, and of the directories that are new or were replaced.
 
-        That is every directory, unless `since` is the `until` of the previous call.
+        Every directory counts as new, unless `since` equals the `until` of the previous call.
         """
         action = f"read volume {name}"
-        accepted = (0,) if is_final else (0, 1)  # a file has vanished; a later pass has the rest
+        # `find` exits with 1 if a file vanishes. A later pass covers what it missed.
+        accepted = (0,) if is_final else (0, 1)
         remembered_at, known = self._directories.get(name, (0.0, set()))
         previous, present, splitter = known if remembered_at == since else set(), set[int](), PathSplitter()
 

@@ -62,7 +62,7 @@ class FirstStartVerdict(enum.Enum):
 
 
 class FirstStartProgress(NamedTuple):
-    """The state of a running task's first starts. `has_new_data` is false for a used volume that merely stays empty."""
+    """The state of a running task's first starts. `has_new_data` is false if a reused volume is still empty."""
 
     unfinished: tuple[str, ...] = ()
     has_new_data: bool = False
@@ -106,7 +106,7 @@ def read_contents(root: Path) -> VolumeContents:
 class FirstStartRecords:
     """Reads and writes the `first_start` of local volumes. Calls block, and may raise OSError.
 
-    Of the tasks that share a new volume, the first owns its record. Any of them can end it by succeeding.
+    If several tasks share a new volume, the first task owns its record. The success of any of them clears the record.
     """
 
     def __init__(self, volumes: VolumeStore) -> None:
@@ -141,7 +141,7 @@ class FirstStartRecords:
                 self._volumes.replace_first_start(volume.name, earlier, begun)
 
     def advance(self, names: Collection[str], task_id: str, seen: StartObservations) -> FirstStartProgress:
-        """Record what a running task has achieved, and return what is left."""
+        """Update the first starts on a running task's volumes from `seen`, and return which are still unfinished."""
         unfinished, has_new_data, has_database = [], False, False
         for volume, start in self._find(names, has_failed=False):
             if seen.has_succeeded:
@@ -156,7 +156,7 @@ class FirstStartRecords:
         return FirstStartProgress(tuple(unfinished), has_new_data, has_database)
 
     def end(self, names: Collection[str], task_id: str, seen: StartObservations) -> None:
-        """Judge the first starts of a task that has ended."""
+        """Record whether an ended task left each of its new volumes initialized, half initialized or still new."""
         for volume, start in self._find(names, has_failed=False):
             if start.task_id == task_id:
                 self._end(volume, start, seen)
@@ -182,7 +182,8 @@ class FirstStartRecords:
                 is_repeat=start.is_repeat or start.was_ready or seen.was_ready,
             ),
         }[judge(start, contents, seen)]
-        if not start.task_id and ended is not None and ended.has_failed:  # no task has run, so a user put them there
+        # No task has run on the volume, so its files are a user's and it is not half initialized.
+        if not start.task_id and ended is not None and ended.has_failed:
             ended = None
         self._volumes.replace_first_start(volume.name, start, ended)
         return ended

@@ -1,4 +1,4 @@
-"""The files that a volume has from an image, and their replacement with those of another image. The functions block.
+"""Tracks the files that an image has copied into a volume, and replaces them with a new image's. The I/O blocks.
 
 A volume is populated only once, so it hides what a later image has at its path. The node therefore keeps a listing of
 the image's files beside the volume, its *origin*, and compares three states of each file that the new image changes:
@@ -8,7 +8,7 @@ the image's files beside the volume, its *origin*, and compares three states of 
     a        b        b           nothing to do
     a        c        b           a conflict: no file is replaced, since half of a database would be worse than none
 
-A refill first adds the new listing to the origin, so that the files of an interrupted one count as untouched.
+A refill first adds the new listing to the origin, so that the files of an interrupted refill count as untouched.
 """
 
 from __future__ import annotations
@@ -41,13 +41,16 @@ _MAX_MOUNT_DEPTH: Final = 16
 _MAX_SEARCHED_DIRECTORIES: Final = 2000
 _LINK: Final = "link "
 _BYTECODE: Final = "__pycache__"
-"""Python writes it beside any code that it runs, so it is not the replica's data."""
+"""Python creates this directory beside any code that it runs, so it is not the replica's data."""
 _OPEN_FLAGS: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _log: Final = structlog.get_logger()
 
 
 class ListedFile(Model, frozen=True, array_like=True):
-    """A file, a directory or a link. `content` is `directory`, a link's target or a digest; `access` uid, gid, mode."""
+    """A file, a directory or a symlink in a listing.
+
+    `content` is the word `directory`, a link's target or a file's digest. `access` is the uid, gid and mode.
+    """
 
     content: str
     modified_at: int
@@ -55,11 +58,15 @@ class ListedFile(Model, frozen=True, array_like=True):
 
 
 Listing = dict[str, ListedFile]
-"""By percent-encoded relative path."""
+"""The entries of a directory tree, keyed by percent-encoded relative path."""
 
 
 class VolumeFiles(NamedTuple):
-    """A volume's `data` directory, and the files with its `origin` and with the `listing` of the image `image_id`."""
+    """The paths needed to compare a volume with the image `image_id`.
+
+    `data` is the volume's directory. The file `origin` lists what earlier images have put there, and the file `listing`
+    lists what this image has.
+    """
 
     data: Path
     origin: Path
@@ -68,11 +75,11 @@ class VolumeFiles(NamedTuple):
 
     @property
     def stamp(self) -> Path:
-        """The file that names the image of which the volume hides nothing."""
+        """The file with the ID of the last image whose files were all up to date in the volume."""
         return self.origin.with_suffix(".image")
 
     def is_current(self) -> bool:
-        """Return whether the volume is known to hide nothing of this image, which then need not be listed."""
+        """Return whether the volume is known to be up to date with this image, so that listing it can be skipped."""
         return self.stamp.exists() and self.stamp.read_text() == self.image_id
 
     def are_listings_empty(self) -> bool:
@@ -81,7 +88,7 @@ class VolumeFiles(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """What a volume hides of an image: a number of `files`, of which `example` is one."""
+    """The result of `compare`: how many of an image's `files` a volume hides, and the path of one `example`."""
 
     files: int = 0
     example: str = ""
@@ -100,7 +107,8 @@ def list_directory(directory: str, output: int) -> None:
 def find_copied_directory(target: str, names: Collection[str]) -> str:
     """Return the directory in the current root whose entries are mostly among a volume's `names`; empty if none is.
 
-    Entrypoints such as WordPress's copy one into the empty volume at `target`. Only the top levels are searched.
+    Entrypoints such as WordPress's copy such a directory into the empty volume at `target`. Only the top levels are
+    searched.
     """
     best, pending = (0, ""), deque(["/"])
     for _ in range(_MAX_SEARCHED_DIRECTORIES):
@@ -115,7 +123,7 @@ def find_copied_directory(target: str, names: Collection[str]) -> str:
 
 
 def compare(files: VolumeFiles, *, merges: bool) -> Comparison:
-    """Compare a volume with an image's listing. If it hides nothing, that listing becomes its origin.
+    """Compare a volume with an image's listing. If the volume hides no file, the listing becomes its origin.
 
     Args:
         merges: allow a refill even if the replica has changed or added files that the new image does not touch.
@@ -124,7 +132,8 @@ def compare(files: VolumeFiles, *, merges: bool) -> Comparison:
     changed = _changed_paths(origins, new) if origins else new.keys()
     found = _inspect(data, changed)
     hidden = sorted(key for key in changed if _content(found, key) != _content(new, key))
-    if not origins:  # as after a move: only a file that is no newer than the image's can be an earlier image's
+    # The origin is unknown, as after a move. A file newer than the image's cannot be from an earlier image.
+    if not origins:
         hidden = [key for key in hidden if key in found and found[key].modified_at <= new[key].modified_at]
     # A directory that the new image lacks stays if the replica has files in it.
     hidden = [key for key in hidden if key in new or found[key].content != _DIRECTORY]
@@ -132,7 +141,7 @@ def compare(files: VolumeFiles, *, merges: bool) -> Comparison:
     if not outdated:
         try:
             _write_origins(files, [new])
-        except SwarmError as error:  # a full disk must not keep a replica from its data
+        except SwarmError as error:  # the task must start even on a full disk
             _log.warning("volume_origin_not_recorded", error=error.message)
         return Comparison()
     is_untouched = all(_is_from(origins, found, key) and not _is_in_the_way(data, origins, new, key) for key in hidden)
@@ -147,14 +156,15 @@ def refill(files: VolumeFiles, staged: Path) -> None:
     changed = sorted(_changed_paths(origins, new))
     sync_file_system(staged)
     _write_origins(files, [*(one for one in origins if one != new), new])
-    # Python would take bytecode for current if its source has kept its size, and builds fix all times.
+    # Delete cached bytecode. Python would reuse it if a source file keeps its size, since builds set fixed mtimes.
     caches = {posixpath.join(posixpath.dirname(key), _BYTECODE) for key in changed if key.endswith(".py")}
     for key in (key for key, one in _inspect(data, caches).items() if one.content == _DIRECTORY):
         remove_contents(data / _path(key))
     found = _inspect(data, changed)
     for key in reversed(changed):
         old, wanted = _content(found, key), _content(new, key)
-        if old and old != wanted and (not wanted or _DIRECTORY in (old, wanted)):  # a rename replaces the others
+        # Remove dropped paths, and paths that change to or from a directory. The renames below replace the rest.
+        if old and old != wanted and (not wanted or _DIRECTORY in (old, wanted)):
             _remove(data / _path(key))
     for key in (key for key in changed if key in new):
         _make_directories(data, staged, key if new[key].content == _DIRECTORY else posixpath.dirname(key))
@@ -177,7 +187,7 @@ def mark_current(files: VolumeFiles) -> None:
     """Record that a volume has no files from the image, so that later starts do not search the image again."""
     try:
         write_atomic(files.stamp, files.image_id.encode(), durable=False)
-    except SwarmError as error:  # a full disk must not keep a replica from its data
+    except SwarmError as error:  # the task must start even on a full disk
         _log.warning("volume_origin_not_recorded", error=error.message)
 
 
@@ -207,7 +217,7 @@ def _with_old_access(data: Path, origins: list[Listing], new: Listing) -> list[s
 
 
 def _has_database(data: Path, keys: Collection[str], listings: list[Listing]) -> bool:
-    """Return whether some of the files are part of a database, whose writes may all be in other files so far."""
+    """Return whether any of the files belongs to a database, whose writes so far may all be in its journal or log."""
     known = {key for listing in listings for key in listing}
     roots = tuple(key.removesuffix(name) for key in known if (name := posixpath.basename(key)) in DATABASE_MARKERS)
     journals = (key + suffix for key in keys for suffix in JOURNAL_SUFFIXES)
@@ -223,7 +233,10 @@ def _is_bytecode(key: str) -> bool:
 
 
 def _is_in_the_way(data: Path, origins: list[Listing], new: Listing, key: str) -> bool:
-    """Return whether the replica has replaced a new file's directory, or has files in a directory at its path."""
+    """Return whether the replica's own files block the new image's file `key`.
+
+    They do if the replica has replaced one of its parent directories, or has files in a directory at its path.
+    """
     parents = _inspect(data, _parents(key))
     if any(one.content != _DIRECTORY and not _is_from(origins, parents, name) for name, one in parents.items()):
         return True
@@ -234,7 +247,7 @@ def _is_in_the_way(data: Path, origins: list[Listing], new: Listing, key: str) -
 
 
 def _is_unmodified(data: Path, listings: list[Listing]) -> bool:
-    """Return whether all files are an image's. Only the images' directories are read, however large the volume is."""
+    """Return whether all of a volume's files came from an image. Only directories that the images have are read."""
     known = {key for listing in listings for key in listing}
     found = _inspect(data, known)
     directories = {Path(), *(_path(key) for key, one in found.items() if one.content == _DIRECTORY)}
@@ -252,7 +265,7 @@ def _is_mount_point(path: Path, depth: int = _MAX_MOUNT_DEPTH) -> bool:
 
 
 def _inspect(data: Path, keys: Iterable[str]) -> Listing:
-    """Describe some of a volume's files. One below a symbolic link counts as missing, since that may lead anywhere."""
+    """Return a listing of a volume's files at `keys`. A file below a symlink, which may lead anywhere, is left out."""
     wanted, found = set(keys), Listing()
     for key in sorted(wanted.union(*map(_parents, wanted))):
         parent = posixpath.dirname(key)
@@ -262,7 +275,7 @@ def _inspect(data: Path, keys: Iterable[str]) -> Listing:
 
 
 def _describe(path: Path) -> ListedFile | None:
-    """Return None for a missing file, and for a socket, a pipe or a device, which are not copied."""
+    """Describe one file. Return None if it is missing, or is a socket, a pipe or a device, which are not copied."""
     try:
         info = path.lstat()
         access = (info.st_uid, info.st_gid, stat.S_IMODE(info.st_mode))

@@ -21,7 +21,7 @@ RETRY_DELAY_S: Final = 1.0
 SCAN_INTERVAL_S: Final = 15.0
 """How often all volumes are read, to notice a disk that has been mounted or unmounted."""
 USE_INTERVAL_S: Final = 300.0
-"""How often the use of a running replica's volumes is recorded. Each time costs the managers a write."""
+"""How often the use of a running replica's volumes is recorded. Each record costs the managers a write."""
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 
 _log = structlog.get_logger()
@@ -63,7 +63,10 @@ async def report_local_volumes(volumes: VolumeStore, clock: Clock, report: Calla
 
 
 async def record_running_uses(volumes: VolumeStore, clock: Clock, in_use: Callable[[], Collection[str]]) -> None:
-    """Keep advancing the records of the volumes that replicas write to, so that a disk snapshot falls behind them."""
+    """Periodically advance `used_at` of the volumes that replicas write to.
+
+    A volume that is restored from an older disk snapshot is then recognized as outdated.
+    """
 
     def advance(names: Collection[str]) -> None:
         volumes.advance_uses(find_local(volumes, names))
@@ -106,7 +109,7 @@ def _read_copies(volumes: VolumeStore, names: Collection[str] | None) -> dict[st
 
 
 def find_local(volumes: VolumeStore, names: Collection[str] | None) -> list[Volume]:
-    """Return the local volumes among `names`, or of all."""
+    """Return the local volumes among `names`, or all local volumes if `names` is None."""
     found = volumes.list() if names is None else list(filter(None, map(volumes.find, names)))
     local = local_names(volumes, found, _MOUNTINFO.read_text(errors="surrogateescape"))
     return [volume for volume in found if volume.name in local]

@@ -23,7 +23,7 @@ Sink: TypeAlias = Callable[[bytes], Awaitable[object]]
 
 CHUNK_BYTES: Final = 512 * 1024
 _BATCH_DELAY_S: Final = 0.002
-"""Lets a program's small writes add up. Each chunk becomes a message, and the leader pays for every message."""
+"""A delay that merges a program's small writes. Each chunk becomes a message, which the leader has to relay."""
 _MAX_ERROR_BYTES: Final = 4096
 
 RSYNC_SENDER: Final = (
@@ -34,7 +34,8 @@ RSYNC_SENDER: Final = (
 RSYNC_MIRROR_OPTIONS: Final = (
     *("--archive", "--hard-links", "--acls", "--xattrs", "--sparse", "--numeric-ids", "--delete"),
     "--modify-window=-1",  # compare nanoseconds
-    # SELinux forbids removing the label that it gave a new file. Any such filter replaces the default one, `system.*`.
+    # Skip SELinux labels, since SELinux forbids removing the label of a new file. Any xattr filter replaces rsync's
+    # default filter, so `system.*` is listed again.
     *("--filter=-x security.selinux", "--filter=-x system.*"),
 )
 _RSYNC_COPY_OPTIONS: Final = (
@@ -42,11 +43,11 @@ _RSYNC_COPY_OPTIONS: Final = (
     *("--compress", "--compress-level=1"),  # the holes of sparse files are sent as zeros
 )
 RSYNC_INCOMPLETE: Final = (23, 24)
-"""The exit statuses of a pass during which files have shrunk or vanished, among other errors with single files."""
+"""rsync's exit statuses for errors with individual files, such as files that shrank or vanished during the pass."""
 _MIN_IN_PLACE_VERSION: Final = (3, 3)
 """With `--sparse --inplace`, an older receiver keeps the old bytes where a file now ends in zeros (rsync issue 450)."""
 _MIN_STDERR_VERSION: Final = (3, 2, 3)
-"""From this version on, the sender keeps its errors to itself unless it gets an option that older ones reject."""
+"""From this version on, the sending rsync forwards its errors only with an option that older versions reject."""
 _ITEMIZED_FILE: Final = re.compile(rb">f\S* (.+)")
 _ESCAPED_BYTE: Final = re.compile(rb"\\#([0-3][0-7]{2})")
 
@@ -87,7 +88,7 @@ class RsyncReceiver:
         """
         scope = ("--from0", "--files-from=-") if files else ("--recursive",)
         command = self._command(files or os.devnull, report, "--checksum", "--dry-run", "--out-format=%i %n", *scope)
-        # Otherwise rsync matches each name that it receives against the whole list, which a dry run does not need.
+        # Without RSYNC_OLD_ARGS, rsync checks each received name against the whole list, which a dry run does not need.
         return ("env", "RSYNC_OLD_ARGS=1", *command)
 
     def _command(self, stdin: str, stdout: str, *options: str) -> tuple[str, ...]:
@@ -174,7 +175,10 @@ async def read_program(
 async def _process(
     action: str, command: Sequence[str], directory: Path, lock: int | None
 ) -> AsyncGenerator[tuple[asyncio.subprocess.Process, int]]:
-    """Start a program, and yield it with its output's descriptor. A `StreamReader` would copy each byte three times."""
+    """Start a program, and yield the process and the file descriptor of its output.
+
+    A raw descriptor is used because a `StreamReader` would copy each byte three times.
+    """
     reader, writer = os.pipe()
     with io.FileIO(reader), io.FileIO(writer, "w") as stdout:
         try:
@@ -198,7 +202,8 @@ async def _process(
                 yield process, reader
         finally:
             assert process.stdin is not None
-            with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # unread input, which asyncio would log
+            # If the program left input unread, collect the error here so that asyncio does not log it.
+            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
                 await process.stdin.wait_closed()
 
 

@@ -19,7 +19,8 @@ _log = structlog.get_logger()
 class RemovalLog:
     """The latest removals, as the keys of `VolumeReport.removed`, oldest first.
 
-    The file covers a restart before the managers have the report. Without an entry, a replica waits for its data.
+    They are saved to a file, in case the worker restarts before the managers have the report. Without its entry, a
+    removed volume counts as lost, and its replica waits for the data.
     """
 
     def __init__(self, state_dir: Path) -> None:

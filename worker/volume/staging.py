@@ -42,7 +42,10 @@ class StagingVolume:
         await run_to_completion(run_tree_operation(self._touch, self._splitter.split(paths)))
 
     async def can_write_in_place(self, rsync: RsyncReceiver) -> bool:
-        """Return whether that is safe. It would corrupt files that are hard links here, but no longer at the sender."""
+        """Return whether rsync may use `--inplace`.
+
+        That option would corrupt files that are hard links here, but no longer at the sender.
+        """
         if not rsync.can_write_in_place:
             return False
         return not await read_program(f"copy volume {self._name}", programs.FIND_HARD_LINK, self._directory)
@@ -70,12 +73,13 @@ class StagingVolume:
     ) -> CopyCheck:
         """Compare files with the sender's by content, and have the next pass repair those that differ.
 
-        Only the files whose ctime here is after `since` are read, or all if that is 0. They include those that have
-        changed at the sender, which `invalidate` has touched. While the sender's files are in use, differences are
-        normal, and that pass updates them. After the final pass they are faults, so the files are copied from scratch.
+        Only files whose ctime here is after `since` are read, or all files if `since` is 0. These include the files
+        that have changed at the sender, which `invalidate` has touched. While the sender's files are in use,
+        differences are normal, and the next pass updates the files. After the final pass, a difference is a fault, so
+        the file is copied from scratch.
         """
         started_at = checkpoint(self._clock)
-        is_complete = not 0 < since <= started_at  # or the clock was set back
+        is_complete = not 0 < since <= started_at  # check all files if `since` is 0 or the clock was set back
         with tempfile.TemporaryFile() as files, tempfile.TemporaryFile() as report:
             if not is_complete:
                 changed, action = programs.find_changed(since), f"check volume {self._name}"
@@ -89,7 +93,7 @@ class StagingVolume:
         return CopyCheck(started_at, count, first.decode(errors="replace"))
 
     async def unpack(self, archive: AsyncIterator[bytes]) -> str:
-        """Unpack a tar archive. tar itself accepts one that is cut off between two files.
+        """Unpack a tar archive. Raise if it is truncated, which tar itself misses if the cut is between two files.
 
         Returns:
             The directory that was packed instead of its contents, as by `tar -c data`; empty if none was.
@@ -111,7 +115,7 @@ class StagingVolume:
         return _first_directory(head) if len(names) == 1 else ""
 
     def _mark_for_repair(self, report: IO[bytes], *, is_final: bool) -> tuple[int, bytes]:
-        """Have the next pass copy the files in a check's report. Return their number, and the first of them."""
+        """Have the next pass copy the files in a check's report. Return their count and the first path."""
         count, first = 0, b""
         for path in programs.reported_files(report):
             (self._remove if is_final else self._touch)([path])
@@ -128,7 +132,7 @@ class StagingVolume:
             path.unlink()
 
     def _existing(self, paths: Iterable[bytes]) -> Iterator[Path]:
-        """Yield those of some relative paths that exist in the volume, not through any link."""
+        """Yield the full path of each relative path that exists in the volume and involves no symlink."""
         directory = self._directory.resolve()
         for relative in paths:
             path = directory / os.fsdecode(relative)
@@ -141,11 +145,11 @@ def _first_directory(head: bytes) -> str:
     try:
         with tarfile.open(fileobj=io.BytesIO(head), mode="r:") as archive:
             first = archive.next()
-    except tarfile.TarError:  # its headers are longer
+    except tarfile.TarError:  # the first member's headers do not fit in `head`
         return ""
     return posixpath.normpath(f"/{first.name}").lstrip("/") if first is not None and first.isdir() else ""
 
 
 def _shared_path(file: IO[bytes]) -> str:
-    """Return the path by which a child process opens a file that has no name, and so cannot be left behind."""
+    """Return a path by which a child process can open an unnamed temporary file."""
     return f"/proc/{os.getpid()}/fd/{file.fileno()}"

@@ -57,7 +57,7 @@ class DataDirectory(Model, frozen=True):
 
     Attributes:
         is_mounted: it is on another file system than the volume's record.
-        file_system_id: only if it is mounted, and the id is not just the disk's device number, as it is with XFS.
+        file_system_id: set only if `is_mounted`. It is 0 if the ID is just the disk's device number, as with XFS.
     """
 
     inode: int
@@ -94,7 +94,7 @@ class Volume(Model, frozen=True):
         named: a user chose the name. Older records lack this field, so the name's format decides.
         first_options: its options before they were first changed.
         used_at, used_by: see `VolumeCopy`.
-        directories: those in which replicas have used the data, latest first.
+        directories: the identities of the directories in which replicas have used the data, latest first.
     """
 
     name: str
@@ -113,7 +113,7 @@ class Volume(Model, frozen=True):
     first_start: FirstStart | None = None
 
     def has_left(self, directory: DataDirectory) -> bool:
-        """Return whether a directory has an earlier state of the data, as below a disk that is no longer mounted."""
+        """Return whether a directory has outdated data, such as the mount point of a disk that is now unmounted."""
         was_mounted = bool(self.directories) and self.directories[0].is_mounted
         return directory in self.directories[1:] or (was_mounted and not directory.is_mounted)
 
@@ -150,7 +150,8 @@ class VolumeStore:
         self._write_lock = threading.Lock()
         self._on_event = on_change
         self._listeners: set[Callable[[str], None]] = set()
-        self._unsettled: dict[tuple[str, float], float] = {}  # by name and new `used_at`, the one before
+        # Maps (volume name, new `used_at`) to the previous `used_at`.
+        self._unsettled: dict[tuple[str, float], float] = {}
         self.removals = RemovalLog(state_dir)
         with contextlib.suppress(FileNotFoundError):
             self._root.chmod(_PRIVATE_MODE)  # earlier releases let other users traverse it
@@ -173,7 +174,7 @@ class VolumeStore:
         self._on_event(action, name, driver)
 
     def identify(self, volume: Volume) -> VolumeCopy:
-        """Return the identity of a volume's data, which must not be on a file server."""
+        """Return the identity of a volume's data. The volume must be local, not on a file server."""
         return self._inspect(volume)[0]
 
     def _inspect(self, volume: Volume) -> tuple[VolumeCopy, DataDirectory | None]:
@@ -208,7 +209,7 @@ class VolumeStore:
             raise SwarmError(Code.FAILED_PRECONDITION, message, reason=Reason.DATA_MISSING)
 
     def record_use(self, name: str, replica: str) -> None:
-        """Record that a replica is about to write to a local volume, so that an earlier state of it is recognized."""
+        """Record that a replica is about to write to a local volume, so that older copies are seen as outdated."""
         if (volume := self.find(name)) is None:
             return
         _, directory = self._inspect(volume)
@@ -220,8 +221,8 @@ class VolumeStore:
     def advance_uses(self, volumes: Iterable[Volume]) -> None:
         """Record that replicas are still writing to these local volumes.
 
-        `identify` shows that only after the next call. A disk that loses its latest writes in a power cut, even synced
-        ones, therefore never falls behind what the managers know.
+        `identify` reports the new `used_at` only after the next call of this method. So the managers never know of a
+        later time than the disk has, even if a power cut loses its latest synced writes.
         """
         self._unsettled = {}
         for volume in volumes:
@@ -238,7 +239,7 @@ class VolumeStore:
                 return
             try:
                 self._write(msgspec.structs.replace(volume, used_at=used_at, used_by=replica, directories=directories))
-            except SwarmError as error:  # a full disk must not keep a replica from its data
+            except SwarmError as error:  # the task must run even on a full disk
                 _log.warning("volume_use_not_recorded", volume=seen.name, error=error.message)
 
     def replace_first_start(self, name: str, old: FirstStart | None, new: FirstStart | None) -> None:
@@ -318,9 +319,10 @@ class VolumeStore:
         """Turn an anonymous volume into a named one. A container that has it mounted is not affected.
 
         Args:
-            replaced: the new name of a volume that has this name already.
+            replaced: if another volume is already called `name`, that volume is renamed to `replaced`.
         """
-        with self._write_lock:  # first, so that the volume is no longer deleted with its task
+        # Update the record before the rename, so that the volume is no longer deleted with its task.
+        with self._write_lock:
             self._write(msgspec.structs.replace(self.get(anonymous), task_id="", named=True, labels=dict(labels)))
         self.swap(name, anonymous, replaced)
 
@@ -420,7 +422,7 @@ class VolumeStore:
         This is slow for a large volume, but the name can be reused for a new volume immediately.
 
         Args:
-            gives_up_data: the user has named the volume, so its replicas may start without it.
+            gives_up_data: the user has removed this volume by name, so its replicas may start without its data.
 
         Raises:
             SwarmError: NOT_FOUND.
@@ -434,7 +436,7 @@ class VolumeStore:
         remove_tree(volume_dir / _DATA_DIR, _log_removal_error)
         remove_tree(volume_dir, _log_removal_error)
         with self._write_lock:
-            self.removals.save()  # only now is there space on a full disk
+            self.removals.save()  # saved last, because a full disk has space only after the deletion
         self._on_change("destroy", name, LOCAL)
 
     def _rename_for_removal(self, name: str) -> Path:

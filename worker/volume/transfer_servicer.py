@@ -51,7 +51,8 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
                 )
             await context.write(pb.RsyncMessage(data=b""))  # starts the receiver's rsync
             greeting = await _next(requests)
-            if not greeting.is_version_checked:  # a leader of 0.4.0 has not refused that node
+            # The receiver runs 0.4.0. A newer leader would have refused it, but a 0.4.0 leader does not.
+            if not greeting.is_version_checked:
                 raise precondition(f"cannot send volume {name}: the new node {UNSAFE_RECEIVER}")
             received = _data(greeting.data, requests)
             await transfers.send(name, received, lambda data: context.write(pb.RsyncMessage(data=data)))

@@ -87,7 +87,7 @@ class VolumeTransfers:
             yield SourceHeader(volume.labels, size_bytes, checkpoint(self._clock), lists_all_changes, version)
 
     async def list_changed(self, name: str, since: float, until: float, sink: Sink, *, is_final: bool) -> None:
-        """Send the paths of what has changed between the checkpoints of two passes, each followed by NUL."""
+        """Send the NUL-terminated paths of the files that changed between the checkpoints of two passes."""
         if not is_final:
             await self._sync(name)  # from now on, a write through a memory map changes the file's times again
         await self._changes.send(name, self._store.data_dir(name), since, until, sink, is_final=is_final)

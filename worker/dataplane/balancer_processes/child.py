@@ -29,7 +29,7 @@ class LoadBalancerSubprocess:
 
     Attributes:
         rows: the counters that the child last reported.
-        traffic: the traffic that it has reported and the worker has not fetched yet.
+        traffic: the traffic counts that the child has reported and the worker has not fetched yet.
     """
 
     def __init__(

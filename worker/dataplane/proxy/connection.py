@@ -154,7 +154,8 @@ class ProxyConnection:
         self.held_since_s = 0.0
         self._dial: PendingConnect | None = None
         self._mark_in_bytes = 0
-        # With the PROXY protocol, the task has the client's address, and must recognize the node as its sender.
+        # The TOS mark for IPv6 clients changes the source address that the task sees. Omit it with the PROXY protocol,
+        # where the header has the client's address and the task must see the node as the sender.
         self._tos = _peer_tos(sock) if sock.family == socket.AF_INET6 and not preamble else 0
         pool.active += 1
         pool.connections += 1

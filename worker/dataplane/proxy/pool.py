@@ -86,7 +86,7 @@ def set_no_pacing(sock: Socket) -> None:
 
 
 def client_tos(address: str) -> int:
-    """Return the type of service for a client's packets to its backend. It marks public IPv6 clients (2000::/3)."""
+    """Return the IP TOS byte for a client's backend connection: a mark for a public IPv6 client (2000::/3), else 0."""
     return IPV6_CLIENT_TOS if address.find(":") == len("2000") and address[0] in "23" else 0
 
 
@@ -202,7 +202,8 @@ class PooledBackend:
             sock.close()
             raise
         if sock.getsockname() == sock.getpeername():
-            # A local backend's port was free, and the kernel picked it: the flow would answer itself and hold the port.
+            # The socket is connected to itself, because the kernel chose a local backend's unused port as its source
+            # port. It would receive its own datagrams and block that port, so open another socket.
             with sock:
                 return self.open_datagram_socket(tos)
         return sock

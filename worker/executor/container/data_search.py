@@ -1,4 +1,4 @@
-"""The search for data among the files that end with a task. The functions block.
+"""Searches for data in the files that are deleted with a task. All functions do blocking I/O.
 
 A running container may change its files at any time, so the search follows no link and opens only regular files.
 """
@@ -27,19 +27,21 @@ from swarmpy.model.engines import (
 
 MAX_DEPTH: Final = 64
 MAX_PATH_BYTES: Final = 2048
-"""Longer paths of directories are skipped, since the files in them might have no valid path on the node."""
+"""Directories with longer paths are skipped, since the host paths of their files might exceed the kernel's limit."""
 
 _SQLITE_MIN_PAGE_BYTES: Final = 512
 _CHANGED_MEANWHILE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class SearchRoot(NamedTuple):
-    """A directory or file on the node that a container has at `target`.
+    """A directory or file to search. `source` is its path on the node, and `target` its path in the container.
 
     Attributes:
-        since_ns: files that were modified earlier came from the image. In sent files, the time of the unchanged ones.
-        is_sent: it is a copy of sent files, in which every change counts. Elsewhere only databases do.
-        is_for_data: it is an anonymous volume in which every write counts too.
+        since_ns: files modified before this time came from the image. With `is_sent`, it is the exact modification time
+            of the unchanged files.
+        is_sent: the root is a copy of uploaded project files, so every changed file counts as data. In other roots,
+            only databases count.
+        is_for_data: the root is an anonymous volume in which every written file counts as data too.
     """
 
     source: Path
@@ -57,7 +59,7 @@ class SearchRoot(NamedTuple):
 
 
 class DataFile(NamedTuple):
-    """A file that has data, or a directory if `path` ends with `/`. The path is that in the container."""
+    """A file that has data, or a directory if `path` ends with `/`. `path` is the path inside the container."""
 
     root: SearchRoot
     path: str
@@ -65,7 +67,7 @@ class DataFile(NamedTuple):
 
 
 def find_data(roots: Iterable[SearchRoot], max_entries: int | None = None) -> Iterator[DataFile]:
-    """Yield the data among the first `max_entries` files and directories, some of it twice. Raises OSError."""
+    """Yield the data files among the first `max_entries` directory entries, possibly with repeats. Raises OSError."""
     return filter(None, itertools.islice(itertools.chain.from_iterable(map(_search_root, roots)), max_entries))
 
 
@@ -85,7 +87,7 @@ def is_within_limits(directory: str) -> bool:
 
 
 def _search_directory(root: SearchRoot, parent: int | None, name: str, directory: str) -> Iterator[DataFile | None]:
-    """Yield a result for each entry below a directory, so that the caller can count them."""
+    """Yield a DataFile or None for every entry below a directory, so that the caller can limit the entries read."""
     with contextlib.ExitStack() as stack:
         try:
             descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
@@ -115,7 +117,7 @@ def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory:
         return None
     if name in DATABASE_MARKERS:
         return DataFile(root, directory, is_database=True)
-    if name.endswith(JOURNAL_SUFFIXES):  # it may have all the writes so far
+    if name.endswith(JOURNAL_SUFFIXES):  # all of a database's writes so far may be in its journal
         database = next(name.removesuffix(one) for one in JOURNAL_SUFFIXES if name.endswith(one))
         if database.endswith(DATABASE_SUFFIXES) or _is_sqlite(parent, database):
             return DataFile(root, directory + database, is_database=True)
@@ -140,6 +142,6 @@ def _is_sqlite(parent: int, name: str) -> bool:
 
 
 def with_journals(found: DataFile) -> list[str]:
-    """Return the paths that must be kept together, some of which may not exist."""
+    """Return a data file's path and, for a database file, the paths of its journals, which may not exist."""
     has_journals = found.is_database and not found.path.endswith("/") and found.path != found.root.target
     return [found.path, *(found.path + suffix for suffix in JOURNAL_SUFFIXES if has_journals)]

@@ -272,7 +272,7 @@ class ContainerExecutor:
             return replace(started, hidden_files=hidden_files)
 
     async def _explain_failed_start(self, assignment: Assignment, error: SwarmError) -> SwarmError:
-        """Return the error to raise. The container is blamed only if the node's programs are in order."""
+        """Return the error for a failed start. If a program on the node, such as runc, is broken, report that."""
         if translate_start_error(error).reason not in COMMAND_REASONS:
             uses = program_uses(assignment.version.task)
             may_be_mismatch = not error.retryable and not is_runtime_error(error)
@@ -294,7 +294,7 @@ class ContainerExecutor:
 
     async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         async with self._teardown.task_lock(assignment.id):
-            # The names come first, since a successor would create empty volumes under them.
+            # Rename the volumes first, before a successor task creates empty volumes under the new names.
             names = await self._image_volumes.adopt_running(assignment, self._files(assignment.id))
             config, root = self.image_config(assignment.id), await self._images.mounts(assignment.id)
             await self._refiller.record_origins(assignment, names, self._files(assignment.id), root)
@@ -373,7 +373,8 @@ class ContainerExecutor:
             try:
                 return await self._run_check_command(assignment, files, check)
             except SwarmError as error:
-                # These say nothing about the task, and no successor could start here.
+                # A full disk or a broken program is the node's fault, so it must not fail the health check. A
+                # replacement task could not start here either.
                 if is_out_of_space(error) or error.reason is Reason.PROGRAM_FAULT:
                     raise SwarmError(Code.UNAVAILABLE, error.message) from error
                 raise
@@ -393,7 +394,7 @@ class ContainerExecutor:
         return result
 
     def network_namespace(self, task_id: str) -> Path | None:
-        """Return where a task's network namespace is pinned; None if it has none of its own."""
+        """Return the path of a task's network namespace; None if the task has no namespace of its own."""
         attachment = self._files(task_id).attachment()
         return Path(attachment.netns) if attachment is not None and attachment.netns else None
 

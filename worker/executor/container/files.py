@@ -43,10 +43,10 @@ class ContainerFiles:
         self._task = task_directory
         self.root = task_directory / "container"
         self.sent = WritableCopies(task_directory)
-        self.searched_marker = self.root / "searched"  # the stopped task's unsaved files have been kept
+        self.searched_marker = self.root / "searched"  # exists once the stopped task's unsaved files are rescued
 
     def renamed_marker(self, anonymous_volume: str) -> Path:
-        """Return the file that records that one of the running task's anonymous volumes has got a name."""
+        """Return the marker file that records that an anonymous volume of the running task was renamed."""
         return self.root / f"renamed-{anonymous_volume}"
 
     def for_task(self, task_id: str) -> ContainerFiles:

@@ -1,6 +1,7 @@
 """Starting and removing containers on a full disk.
 
-A rollback of the service that has filled the disk would wait for itself, so it goes like this:
+Rolling back a service that has filled the disk would deadlock: the new task needs space that the old task holds. These
+steps prevent that:
 
     the new task cannot be prepared     it reports DISK_HELD_BY_SERVICE, and keeps trying
     the leader stops the old task       although its successor is not ready
@@ -32,7 +33,7 @@ from swarmpy.worker.executor.directories import TaskDirectories
 
 LARGE_BYTES: Final = 32 << 20
 LARGE_FILES: Final = 1000
-"""A task that holds less than these is not why the disk is full, so it neither makes way nor loses its files."""
+"""A task with fewer bytes and files than these two limits has not filled the disk, so it is not stopped or emptied."""
 _log: Final = structlog.get_logger()
 
 
@@ -42,7 +43,10 @@ def is_out_of_space(error: SwarmError) -> bool:
 
 
 class FullDiskRelief:
-    """Frees space as tasks stop, and keeps the node's reserve filled. `tasks` returns the node's tasks."""
+    """Frees space on a full disk as tasks stop, and refills the node's disk reserve.
+
+    `tasks` returns the node's tasks.
+    """
 
     def __init__(
         self,
@@ -52,7 +56,7 @@ class FullDiskRelief:
         tasks: Callable[[], Iterable[Assignment]],
     ) -> None:
         self._reserve, self._images, self._directories, self._tasks = reserve, images, directories, tasks
-        self._in_the_way: set[str] = set()  # the tasks beside which another of their service found no space
+        self._in_the_way: set[str] = set()  # IDs of the running tasks whose service had no disk space for a new task
 
     async def refill(self) -> None:
         try:
@@ -61,7 +65,10 @@ class FullDiskRelief:
             _log.warning("disk_reserve_not_refilled", error=str(error))
 
     async def explain(self, task: Assignment, error: SwarmError) -> SwarmError:
-        """Return the error with which a service task waits for space. Its reason says if the service holds much."""
+        """Return the retryable error for a service task that waits for disk space.
+
+        Its reason is DISK_HELD_BY_SERVICE if the service's other tasks on this node hold large or many files.
+        """
         paths: list[Path] = []
         for other in list(self._tasks()):
             if other.service_id == task.service_id and other.id != task.id and other.desired_state is TaskState.RUNNING:
@@ -71,12 +78,14 @@ class FullDiskRelief:
         return SwarmError(Code.RESOURCE_EXHAUSTED, error.message, retryable=True, reason=reason)
 
     async def after_release(self, task: Assignment, *, was_stopped: bool) -> None:
-        """Free the space of a service task, which never runs again, but would keep its layer for the task history.
+        """On a full disk, empty a released service task's writable layer, which is otherwise kept for the task history.
 
         Args:
-            was_stopped: it did not exit by itself. A crash loop must not use up the reserve.
+            was_stopped: the task did not exit by itself. Only then is part of the disk reserve freed, so that a crash
+                loop cannot use it up.
         """
-        # The first replica that stops may have freed just enough for the disk not to count as full.
+        # Tasks in `_in_the_way` are emptied even if the disk is no longer full, since the first replica that stopped
+        # may have freed only a little.
         if task.local or not (task.id in self._in_the_way or await asyncio.to_thread(self._reserve.is_disk_full)):
             return
         if await run_tree_operation(_is_large, await self.layer(task.id)):
@@ -91,7 +100,7 @@ class FullDiskRelief:
         await self.lend_space()
 
     async def lend_space(self) -> None:
-        """Free enough of the reserve for a few records."""
+        """Free a small part of the disk reserve, enough to write a few metadata records."""
         await asyncio.to_thread(self._reserve.release, 1 / 16)
 
     async def _empty_layer(self, task_id: str) -> None:
@@ -100,7 +109,7 @@ class FullDiskRelief:
             await run_tree_operation(remove_contents, directory, ignore_error)
 
     async def layer(self, task_id: str) -> list[Path]:
-        """Return the host directories of a container's own files. Drivers with block devices have none."""
+        """Return the host directories of a container's writable layer; none with a block-device storage driver."""
         try:
             mounts = await self._images.mounts(task_id)
         except SwarmError as error:
@@ -115,7 +124,7 @@ class FullDiskRelief:
 
 
 def _is_large(directories: Iterable[Path]) -> bool:
-    """Return whether the trees together reach either limit. At most `LARGE_FILES` entries are read."""
+    """Return whether the directories together reach `LARGE_BYTES` or `LARGE_FILES`. It stops reading at either."""
     pending, files, size_bytes = list(directories), 0, 0
     while pending:
         with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:  # a running task changes its files

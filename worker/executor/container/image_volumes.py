@@ -1,4 +1,4 @@
-"""The node's part in naming image volumes, which `swarmpy/model/image_volumes.py` describes."""
+"""Turns a task's anonymous volumes into named image volumes. `swarmpy/model/image_volumes.py` explains them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _log: Final = structlog.get_logger()
 
 
 class ImageVolumes:
-    """Finds the paths that need a named volume, and names anonymous ones. Every step can be repeated."""
+    """Finds the paths that need a named volume, and renames anonymous volumes. Every method is idempotent."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class ImageVolumes:
         tasks: Callable[[], Iterable[Assignment]],
         layer: Callable[[str], Awaitable[Sequence[Path]]],
     ) -> None:
-        """`tasks` returns the node's tasks, and `layer` the directories with the own files of a task's container."""
+        """`tasks` returns the node's tasks. `layer` returns the directories of a task's writable layer."""
         self._tasks, self._layer = tasks, layer
         self._catalog, self._rootfs, self._node, self._processes = catalog, rootfs, node, processes
 
@@ -71,9 +71,10 @@ class ImageVolumes:
             raise MissingImageVolumesError(paths)
 
     async def _check_data_directory(self, task: Assignment, image: Image, root: _Root) -> None:
-        """Reject a service task whose PostgreSQL would exit because of a mount. Its predecessor is still running.
+        """Reject a service task whose PostgreSQL would exit because of a volume at the data path of versions before 18.
 
-        The server may work if the new path is mounted too, or with an early image of 18, whose old path is a link.
+        The check runs while the task's predecessor still serves. It passes if the new path is mounted too, or if the
+        old path is a symlink, as in early images of version 18, since the server may then work.
         """
         directory = find_data_directory(task.version.task, database_base(image.config.env, image.config.cmd or ()))
         if task.local or directory is None or POSTGRES_HOME in directory.mounts:
@@ -86,10 +87,11 @@ class ImageVolumes:
     async def adopt_running(self, task: Assignment, files: ContainerFiles) -> list[str]:
         """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.
 
-        An earlier volume of that name is kept under another. If a successor is using it, the task's own volume is left
-        to `adopt_stopped`. Return the new names, including those that an earlier call has given.
+        An existing volume that has the new name is renamed and kept. If a successor task is using that volume, the
+        rename is left to `adopt_stopped`. Return the new names, including those from earlier calls.
         """
-        for mount, name in self._unmounted(task, files):  # a claim on a volume that does not exist would be void
+        # Create the volumes that the container has not mounted, since a replica can claim only an existing volume.
+        for mount, name in self._unmounted(task, files):
             await asyncio.to_thread(self._catalog.local.ensure, name, labels=mount.labels)
         names = []
         for mount, anonymous, name in self._renames(task):
@@ -107,7 +109,7 @@ class ImageVolumes:
         return names
 
     async def adopt_stopped(self, task: Assignment) -> None:
-        """Rename a stopped task's anonymous volumes likewise. One whose name is taken is kept under another."""
+        """Rename a stopped task's anonymous volumes to its image volumes. A taken name is replaced by a fallback."""
         for mount, anonymous, name in self._renames(task):
             if await self._exists(anonymous):
                 async with self._catalog.lock(name):
@@ -115,7 +117,7 @@ class ImageVolumes:
                     await self._rename(task, mount, anonymous, free_name)
 
     async def take_over(self, task: Assignment, files: ContainerFiles) -> None:
-        """Carry over the files of a starting task's stopped predecessors, which may not have been released yet."""
+        """Call `carry_over` for a starting task's stopped predecessors, which may not have been released yet."""
         if not any(mount.target in UNDECLARED_PATHS for mount, _, _ in self._renames(task)):
             return
         for old in list(self._tasks()):
@@ -128,7 +130,7 @@ class ImageVolumes:
                     await self.carry_over(old, files.for_task(old.id))
 
     async def carry_over(self, task: Assignment, files: ContainerFiles) -> None:
-        """Move a stopped task's own files into the image volume that its version has got since its start.
+        """Move files from a stopped task's writable layer into image volumes that were added after the task started.
 
         A volume that has other files or is in use stays as it is, and the task's files are rescued instead.
         """
@@ -147,7 +149,7 @@ class ImageVolumes:
                 await asyncio.to_thread(store.replace_first_start, name, volume.first_start, None)
 
     def _unmounted(self, task: Assignment, files: ContainerFiles) -> list[tuple[Mount, str]]:
-        """Return the `engine_volumes` of a task's version that its container does not have, with their names."""
+        """Return the mount and name of each database volume (`engine_volumes`) that the task's container lacks."""
         volumes = [(mount, name) for mount, _, name in self._renames(task) if mount.target in UNDECLARED_PATHS]
         if not volumes or (spec := files.spec()) is None:
             return []
@@ -185,7 +187,7 @@ def _move_files(source: Path, data_dir: Path) -> None:
 def _mark(marker: Path) -> None:
     try:
         write_atomic(marker, b"", durable=False)
-    except SwarmError as error:  # a full disk must not keep a volume from its name
+    except SwarmError as error:  # the rename must go ahead even on a full disk
         _log.warning("volume_rename_not_recorded", error=error.message)
 
 

@@ -75,7 +75,10 @@ class ContainerMountPreparer:
         return mounts
 
     async def find_shared_storage(self, assignment: Assignment, mounted: Iterable[Mapping[str, Any]]) -> str:
-        """Return why a container may write to shared storage; empty if it does not. `mounted` is from its OCI spec."""
+        """Return why a container may write to storage that other nodes share; empty if it does not.
+
+        `mounted` lists the mounts in the container's OCI spec.
+        """
         expand_source = self._expander(assignment)
         writable = writable_mounts(assignment.version.task)
         names = {expand_source(mount.source) for mount in writable if mount.type is MountType.VOLUME}

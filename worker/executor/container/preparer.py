@@ -352,9 +352,9 @@ def _not_running_error(other: str) -> SwarmError:
 
 
 def _init_mounts(wanted: bool) -> tuple[BindMountSpec, ...]:
-    """Return the mount of the init binary. It is looked up each time, since Docker's goes when Docker is removed."""
+    """Return the mount of the init binary. It is looked up each time, since uninstalling Docker removes docker-init."""
     if not wanted:
         return ()
     if not (path := locate(INIT, os.environ)):
-        raise precondition(f"on this node, {INIT.name} is missing", Reason.PROGRAM_FAULT)
+        raise precondition(f"on this node, {INIT.name} is missing: as root, install it", Reason.PROGRAM_FAULT)
     return (BindMountSpec(str(Path(path).resolve()), INIT_TARGET, read_only=True),)

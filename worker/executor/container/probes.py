@@ -61,7 +61,7 @@ async def kill_exec_tree(pid: int, main_pid: int) -> None:
     """Kill a command's processes, given its PID and that of the container's main process.
 
     Raises:
-        TimeoutError: a process has not exited, such as on a stalled disk. Its ancestors stay stopped until it has.
+        TimeoutError: a process has not exited, such as on a stalled disk. Its ancestors stay stopped until it exits.
     """
     if is_exec_process(pid, main_pid) and not await signal_tree(pid, signal.SIGKILL, _KILL_TIMEOUT_S):
         raise TimeoutError
@@ -175,7 +175,7 @@ class ExecProber:
         await self._tasks.start(task_id, exec_id)
 
     async def _wait_for_containerd(self) -> None:
-        while not await self._is_containerd_responding():  # noqa: ASYNC110  # it has no event for its return
+        while not await self._is_containerd_responding():  # noqa: ASYNC110  # no event signals that containerd is back
             await asyncio.sleep(_RECONNECT_POLL_S)
 
     async def _is_containerd_responding(self) -> bool:
@@ -208,7 +208,7 @@ class ExecProber:
                     if process.status is ProcessStatus.RUNNING and process.pid:
                         await self._kill_tree(process.pid, (await self._tasks.get(task_id)).pid)
             if process.status is ProcessStatus.CREATED:
-                return False  # it may be starting, and a signal from the shim would leave its children to PID 1
+                return False  # the command may be starting, and killing it would orphan its children to PID 1
             return await self._tasks.kill(task_id, signal.SIGKILL, exec_id=exec_id)
         except SwarmError as error:
             if error.code is Code.FAILED_PRECONDITION:

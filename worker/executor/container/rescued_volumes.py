@@ -1,6 +1,7 @@
-"""The volumes in which a node keeps the unsaved files of stopped tasks. The functions block.
+"""The volumes in which a node keeps the unsaved files of stopped tasks. All functions do blocking I/O.
 
-They are ordinary named volumes, with a record beside the data. Labels would not do, since any service can set those.
+They are ordinary named volumes, marked by a record file beside the data. A label could not mark them, since any service
+can set labels.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _log: Final = structlog.get_logger()
 
 
 class Rescue(Model, frozen=True):
-    """The record of a volume with the unsaved files of a task of `replica`, which ran for `lifetime_s`."""
+    """The record of a volume that holds a stopped task's unsaved files. The task ran as `replica` for `lifetime_s`."""
 
     files: UnsavedFiles
     replica: str
@@ -43,10 +44,10 @@ class Rescue(Model, frozen=True):
 
 
 def choose_expired(rescues: Iterable[Rescue]) -> list[Rescue]:
-    """Return the rescues that exceed the bounds.
+    """Return the rescue volumes to delete, because they exceed the limits per replica or per node.
 
-    The task that ran longest probably has the most data, and a crash loop after it must not displace that. So each
-    replica keeps that task's files and its latest ones, whatever their size.
+    The task that ran longest probably has the most data, which a later crash loop must not displace. So each replica
+    keeps the files of its longest-running task and of its latest task, whatever their size.
     """
     by_replica = defaultdict[str, list[Rescue]](list)
     for rescue in sorted(rescues, key=lambda one: -one.lifetime_s):
@@ -83,7 +84,7 @@ def read_rescues(volumes: VolumeStore) -> list[Rescue]:
 
 
 def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile]) -> None:
-    """Put a stopped task's data into the rescue's existing volume, and write the record. This can be repeated.
+    """Put a stopped task's data into the rescue's existing volume, and write the record. It is idempotent.
 
     Raises:
         OSError, SwarmError: the disk is full or failing.
@@ -101,7 +102,10 @@ def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile])
 
 
 def _create_parents(data_dir: Path, relative: Path, source: Path, top: Path) -> bool:
-    """Create the directories above a file like those above its source. Return False if a link is in the way."""
+    """Create a file's parent directories with the owners and modes of the source's parents.
+
+    Return False if a symlink or a file is in the way.
+    """
     for parent, like in reversed(list(zip(relative.parents, source.parents, strict=False))):
         directory = data_dir / parent
         if not _create_directory(directory):
@@ -112,7 +116,10 @@ def _create_parents(data_dir: Path, relative: Path, source: Path, top: Path) -> 
 
 
 def _create_directory(path: Path) -> bool:
-    """Return whether there is a directory now. One mount of the task may have had a link where another covered it."""
+    """Create a directory if the path is free, and return whether the path is a directory.
+
+    A symlink may already have been copied there, from a part of the task's files that another mount covered.
+    """
     if not os.path.lexists(path):
         path.mkdir(mode=0o755)
     return stat.S_ISDIR(path.lstat().st_mode)

@@ -159,10 +159,10 @@ def _in_thread(enter_root: EnterRoot, function: Callable[[], _T]) -> _T:
 
 
 def _as_read_only(mount: Mount) -> Mount:
-    """Return an overlay mount that has its writable layer as another lower one.
+    """Return a read-only form of an overlay mount, in which the writable layer is the top lower layer.
 
-    Any mount with a work directory replaces its contents, even a read-only mount. A container that runs on those layers
-    could then no longer change or delete its image's files.
+    Mounting an overlay resets its work directory, even if the mount is read-only. A container that runs on the same
+    layers could then no longer change or delete its image's files.
     """
     options = dict(option.partition("=")[::2] for option in mount.options)
     if mount.type != "overlay" or "upperdir" not in options:

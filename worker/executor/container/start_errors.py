@@ -51,7 +51,8 @@ _MESSAGES_BY_PATTERN: Final = (
     (r"the path `(?P<name>[^`]+)` (?:exists but it is not executable|is not a regular file)", _NOT_EXECUTABLE),
     (r"open executable: (?:Permission denied|Operation not permitted)", _UNNAMED_NOT_EXECUTABLE),
 )
-# containerd cannot find the shim, or the shim its runtime. The latter resembles runc's error for a missing command.
+# Matches when containerd cannot find the shim, or the shim cannot find the OCI runtime. The second error resembles
+# runc's error for a missing command.
 _NO_RUNTIME_PATTERN: Final = re.compile(
     rf'binary not installed \\?"{SHIM}|(?:/log\.json: no such file or directory\)|OCI runtime exec failed): '
     rf"(?:{_RUNC_EXEC_PREFIX}executable file not|fork/exec (?P<path>[^\s:]+): no such file)"
@@ -75,7 +76,7 @@ def is_aborted_start_error(error: SwarmError) -> bool:
 
 
 def is_runtime_error(error: SwarmError) -> bool:
-    """Return whether the error is the OCI runtime's, which shows that containerd can use its shim."""
+    """Return whether the error came from the OCI runtime. If so, containerd was able to start its shim."""
     return _RUNTIME_ERROR_PATTERN.search(error.message) is not None
 
 

@@ -48,13 +48,13 @@ SEARCH_INTERVAL_S: Final = 60.0
 MAX_CPU_SHARE: Final = 0.005
 """The share of one core that the searches of running tasks may use."""
 MAX_ENTRIES: Final = 100_000
-"""How many files of a running task are searched. Once it has stopped all are, since all will be deleted."""
-_SETUP_COST_S: Final = 0.003  # an estimate for asking containerd for the layer, and listing the volumes
+"""The maximum number of files searched in a running task. A stopped task is searched in full before its deletion."""
+_SETUP_COST_S: Final = 0.003  # estimated CPU time to query containerd for the layer and to list the volumes
 _log: Final = structlog.get_logger()
 
 
 def summarize(service: str, task_id: str, roots: Sequence[SearchRoot], max_entries: int | None = None) -> UnsavedFiles:
-    """Search a task's files. This blocks, and raises OSError."""
+    """Return the databases and the changed files in a task's search roots. This blocks, and raises OSError."""
     databases: Collection[str] = ()
     changed: Collection[str] = ()
     for found in find_data(roots, max_entries):
@@ -66,7 +66,7 @@ def summarize(service: str, task_id: str, roots: Sequence[SearchRoot], max_entri
 
 
 class RunningTaskSearch:
-    """Searches the running tasks in turn, and pauses after each in proportion to its cost."""
+    """Searches the running tasks in turn, and pauses after each search in proportion to its CPU time."""
 
     def __init__(self, roots: Callable[[Assignment], Awaitable[Sequence[SearchRoot]]], clock: Clock) -> None:
         self._roots, self._clock = roots, clock
@@ -117,7 +117,10 @@ class UnsavedFileTracker:
         self._refresh_lock = asyncio.Lock()
 
     def report(self) -> tuple[UnsavedFiles, ...] | None:
-        """Return what was found, or None if that is not known yet. If it is too much, each service has its share."""
+        """Return the unsaved files of running and stopped tasks, or None until the rescue volumes have been read.
+
+        If there are more than `MAX_REPORTED` tasks, the services share the entries evenly.
+        """
         if self._rescues is None:
             return None
         kept = {one.files.task_id: one.files for one in sorted(self._rescues, key=lambda one: -one.lifetime_s)}
@@ -144,7 +147,7 @@ class UnsavedFileTracker:
             await self._clock.sleep(POLL_INTERVAL_S)
 
     async def _refresh(self) -> None:
-        """Read the rescues again, and delete those that exceed the bounds. A failure is retried later."""
+        """Reload the list of rescue volumes, and delete the volumes beyond the limits. A failure is retried later."""
         async with self._refresh_lock:
             self._is_outdated = False
             try:
@@ -162,7 +165,7 @@ class UnsavedFileTracker:
         return await run_tree_operation(self._list_roots, task, await self._relief.layer(task.id))
 
     def _list_roots(self, task: Assignment, layer: Sequence[Path]) -> list[SearchRoot]:
-        """Return a task's sent files, anonymous volumes and layer."""
+        """Return the places to search: a task's uploaded files, its anonymous volumes and its writable layer."""
         files, volumes = self._files(task), self._catalog.local
         since_ns, roots = math.floor(files.prepared_at()) * 10**9, []
         if files.sent.root.exists():
@@ -181,11 +184,11 @@ class UnsavedFileTracker:
         return ContainerFiles(self._directories.task_dir(task.id))
 
     def announce_rescue(self, task: Assignment) -> contextlib.AbstractContextManager[None]:
-        """Return a context during which a listing of the task's stack waits, since a volume may be added."""
+        """Return a context manager that delays listings of the stack's volumes, since a rescue may add a volume."""
         return self._catalog.expecting_volume(task.version.labels.get(STACK_LABEL, ""))
 
     async def rescue(self, task: Assignment) -> None:
-        """Keep a stopped task's unsaved files, unless that was done.
+        """Save a stopped task's unsaved files in a new volume, unless the task has already been searched.
 
         Raises:
             SwarmError: UNAVAILABLE; the task's files must stay until a retry succeeds.
@@ -202,7 +205,7 @@ class UnsavedFileTracker:
             raise SwarmError(Code.UNAVAILABLE, f"cannot keep the files of task {task.id}: {error}") from error
         try:
             files.searched_marker.touch()
-        except OSError as error:  # at worst, the next worker keeps the files again
+        except OSError as error:  # without the marker, a restarted worker merely repeats the rescue
             _log.warning("task_search_not_recorded", task=task.id, error=error.strerror)
 
     async def _keep(self, task: Assignment, found: UnsavedFiles, roots: Sequence[SearchRoot]) -> None:
@@ -228,9 +231,10 @@ class UnsavedFileTracker:
 
 
 def _is_for_data(task: Assignment, target: str) -> bool:
-    """Return whether any write to a task's anonymous volume counts, as Compose would keep it.
+    """Return whether every file written to this anonymous volume counts as data, because Compose would keep it.
 
-    A stack's service has such volumes below its mounted files, and if its tasks overlap. The user can opt out.
+    A stack's service keeps anonymous volumes below its mounted project files, or if its old and new tasks overlap. The
+    user can opt out with `volume_affinity: none`.
     """
     version = task.version
     is_replica = STACK_LABEL in version.labels and not is_helper(version.name)
@@ -242,7 +246,10 @@ def _is_disk_full(error: SwarmError | OSError) -> bool:
 
 
 def _delete_all_but_data(roots: Sequence[SearchRoot]) -> None:
-    """Free what the full-disk relief would free next, so that the data can be kept first."""
+    """Delete all of a stopped task's files except its data, to free space for the rescue on a full disk.
+
+    `FullDiskRelief` would delete these files next anyway.
+    """
     kept: set[int] = set()
     for found in find_data(roots):
         for path in map(found.root.host_path, with_journals(found)):

@@ -1,4 +1,4 @@
-"""An image's files in a task's named volumes: refills, and warnings about files that a volume hides.
+"""Copies a new image's files into a task's named volumes (a refill), or warns that a volume hides them.
 
 prepare   lists the image's files at the path of each volume
 start     the previous task has stopped by now, so an image volume gets the new files, if that is safe
@@ -47,7 +47,7 @@ _log: Final = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class _PopulatedVolume:
-    """A task's named volume at a path where an image may have files. Only an image volume `is_refilled`."""
+    """A task's named volume at a path where an image may have files. `is_refilled` is set for image volumes."""
 
     name: str
     mount: Mount
@@ -57,7 +57,7 @@ class _PopulatedVolume:
 
 
 class VolumeRefiller:
-    """Every step can be repeated after an interruption."""
+    """Updates a task's image volumes with a new image's files. Every method is safe to repeat after a crash."""
 
     def __init__(
         self,
@@ -71,10 +71,10 @@ class VolumeRefiller:
         self._processes, self._node = processes, node
 
     async def before_mounting(self, task: Assignment, files: ContainerFiles, root: _Root) -> Assignment:
-        """Return the task with the mounts that it gets.
+        """Return the task unchanged or, for a hook, without the mounts of image volumes that await a refill.
 
-        A hook runs while the old task still uses its volumes. Where they have yet to get the new image's files, it has
-        an anonymous volume instead, or it would run the old code.
+        A hook runs while the old task still uses its volumes, so they still hold the old image's files. The hook gets
+        anonymous volumes instead, or it would run the old code.
         """
         if not is_hook_job(task.version.name):
             return task
@@ -116,7 +116,7 @@ class VolumeRefiller:
     async def record_origins(
         self, task: Assignment, names: Collection[str], files: ContainerFiles, root: _Root
     ) -> None:
-        """Record that a running task's image has populated these volumes, so they can get the files of the next."""
+        """Record that a running task's image has populated these volumes, so that a later image can refill them."""
         for volume in await self._volumes(task, files):
             if volume.name in names and not volume.files.origin.exists():
                 await self._list_image(volume, root)
@@ -147,7 +147,7 @@ class VolumeRefiller:
     async def _check_copied_files(self, volume: _PopulatedVolume, root: _Root) -> str:
         """Return a warning if a build has changed files that an entrypoint once copied into the volume.
 
-        They are not replaced, since such an entrypoint may upgrade the data when it finds them outdated.
+        The files are not replaced, since such an entrypoint may upgrade the data when it finds them outdated.
         """
         data, origin, listing, image_id = volume.files
         files = VolumeFiles(data, origin.with_stem(f"{origin.stem}-copy"), listing.with_suffix(".copy"), image_id)
@@ -184,7 +184,8 @@ class VolumeRefiller:
 
     async def _compare(self, volume: _PopulatedVolume) -> Comparison:
         compare = partial(image_files.compare, volume.files, merges=volume.merges)
-        if volume.files.are_listings_empty():  # as with most databases, which are spared a process
+        # Most database images have no files here, and comparing empty listings needs no subprocess.
+        if volume.files.are_listings_empty():
             return await asyncio.to_thread(compare)
         return await self._processes.run(compare)
 
@@ -216,7 +217,8 @@ class VolumeRefiller:
         if (volume := store.find(name)) is None or not is_plain_directory(store, volume):
             return None
         service, data = owner_name(version.name), store.data_dir(name)
-        key = sha256(f"{service}\0{path}".encode()).hexdigest()[:16]  # services that share it have other images
+        # Services that share a volume may use different images, so each service and path has its own origin file.
+        key = sha256(f"{service}\0{path}".encode()).hexdigest()[:16]
         return _PopulatedVolume(
             name,
             mount,

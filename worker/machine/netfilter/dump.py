@@ -84,7 +84,8 @@ def _rule(row: Attributes) -> NftRuleInfo:
     for _, raw in iter_attributes(row.get(4, b"")):
         expression = parse(raw)
         name, attributes = string(expression.get(1, b"")), parse(expression.get(2, b""))
-        drops |= name == "reject" or (name == "target" and string(attributes.get(1, b"")) == "REJECT")  # iptables'
+        # A `target` expression is how iptables-nft stores `-j REJECT`.
+        drops |= name == "reject" or (name == "target" and string(attributes.get(1, b"")) == "REJECT")
         is_conditional |= name not in ("immediate", "reject", "target", "counter", "log")
         if name == "immediate":
             verdict = parse(parse(attributes.get(2, b"")).get(2, b""))

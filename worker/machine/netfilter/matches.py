@@ -147,7 +147,7 @@ def source_local() -> Expressions:
 
 
 def type_of_service(value: int) -> Expressions:
-    """Match the DSCP bits of that byte."""
+    """Match the DSCP bits of the IPv4 header's type-of-service byte."""
     return LoadPacketBytes(PacketHeaderLayer.NETWORK, 1, 1), MaskRegister(b"\xfc"), CompareRegister(bytes((value,)))
 
 

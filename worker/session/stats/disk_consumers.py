@@ -27,7 +27,7 @@ MIN_INTERVAL_S: Final = 15.0
 MAX_TIME_SHARE: Final = 0.01
 """The share of the time that may be spent measuring. A node with many files measures less often."""
 MIN_CHANGE: Final = 0.01
-"""A change in the disk's fullness that outdates the results before that time."""
+"""If the disk's fullness changes by this fraction, it is measured again before the interval has passed."""
 
 _log = structlog.get_logger()
 
@@ -42,7 +42,7 @@ class DiskConsumerFinder:
         self._measured_fullness = self._expires_s = 0.0
 
     def with_consumers(self, disk: DiskSample) -> DiskSample:
-        """Add the latest results to a sample. The sample decides whether the search continues."""
+        """Add the latest results to a sample. If the disk is nearly full, start a new search when one is due."""
         if disk.fullness <= DISK_RECOVERED:
             self._largest, self._measured_fullness = (), 0.0
         elif abs(disk.fullness - self._measured_fullness) >= MIN_CHANGE or self._clock.monotonic() >= self._expires_s:

@@ -132,9 +132,9 @@ class StatsSampler:
     Args:
         read: returns the current counters.
         take_traffic: returns the load balancer's counts since the previous call, or None if they are unavailable.
-        take_routes: the same for the responses by route.
+        take_routes: like `take_traffic`, for the response counts of each route.
         peer_faults: returns the broken paths to other nodes, or None if they are unknown.
-        add_causes: adds what explains a shortage of disk space or memory, and unsaved files, to a report.
+        add_causes: adds the causes of a disk or memory shortage to a report, and also the tasks' unsaved files.
     """
 
     def __init__(

@@ -34,7 +34,8 @@ async def serve_tunnel(
     """Serve a tunnel until the manager closes it or the connection is lost.
 
     Args:
-        dial: returns a new channel to a manager. It is not the session's, so bulk data cannot delay heartbeats.
+        dial: returns a new channel to a manager. The channel is separate from the session's, so bulk data cannot delay
+            heartbeats.
         follower: the manager that is to relay the tunnel, if the node cannot reach the one that requested it.
 
     Raises:
@@ -99,7 +100,10 @@ async def _replay(method: str, api: HandlerTable, incoming: AsyncIterable[pb.Tun
 async def _receive_requests(
     method: str, api: HandlerTable, incoming: AsyncIterable[pb.TunnelMessage], requests: asyncio.Queue[bytes | None]
 ) -> None:
-    """Queue the requests, checking the first, and then None. Runs until cancelled, since the responses continue."""
+    """Queue the incoming requests, followed by None. The first request is checked against the tunnel policy.
+
+    The function runs until cancelled, because responses may continue after the last request.
+    """
     is_first = True
     async for request in incoming:
         data = request.data
