@@ -9,15 +9,27 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Final
 
+import structlog
+
 from swarmpy.linux.interface_addresses import all_addresses
+
+log = structlog.get_logger()
 
 _CONTAINER_DEVICE: Final = re.compile(r"sp.+|docker.+|br-[0-9a-f]{12}|podman\d+|cni.+")
 """The interfaces of swarmpy's tasks and mesh, and the bridges of other engines."""
 
 
 def host_addresses() -> tuple[str, ...]:
-    """Return the addresses that other hosts can see as the source. Starting a container does not change them."""
-    return tuple(sorted(text for text, device in all_addresses().items() if not _CONTAINER_DEVICE.fullmatch(device)))
+    """Return the addresses that other hosts can see as the source. Starting a container does not change them.
+
+    There are none if netlink is unavailable. The managers then treat the node's addresses as unknown.
+    """
+    try:
+        devices = all_addresses()
+    except OSError as error:
+        log.warning("host_addresses_unknown", error=str(error))
+        return ()
+    return tuple(sorted(address for address, device in devices.items() if not _CONTAINER_DEVICE.fullmatch(device)))
 
 
 def local_sources(node_address: str, tables: Path = Path("/proc/net")) -> set[IPv4Network | IPv6Network]:

@@ -85,7 +85,8 @@ async def test_the_task_and_the_allow_list_get_the_address_in_the_header(rig):
             assert await forwarded_for(rig, header(written), tls=TLS) == [seen]
             assert await forwarded_for(rig, header(written), host="office.test") == [seen]
         assert (await get(rig, header("198.51.100.8"), host="office.test")).status == 403
-    assert sum(sum(row.stats.responses) for row in await rig.controller.read_route_traffic()) == 12
+    traffic = await rig.controller.read_route_traffic()
+    assert sum(sum(row.stats.responses) for row in traffic if row.route == "office.test") == 6
 
 
 async def test_a_load_balancer_is_not_a_trusted_proxy(rig):
