@@ -57,7 +57,8 @@ class BuildWithTerminal(build_py):  # type: ignore[misc]  # setuptools has no ty
 
     def finalize_options(self) -> None:
         super().finalize_options()
-        # Git on Windows checks out a symlink as a text file, and the servers need these packages from the CLI.
+        # Git on Windows checks out a symlink as a text file, so point to the real directory. The CLI needs these
+        # packages even there, because it installs them on servers.
         for top in LINKED_PACKAGES:
             if Path("swarmpy", top).is_file():
                 self.package_dir[f"swarmpy.{top}"] = top

@@ -78,7 +78,7 @@ async def main(archive: Path) -> None:
     supervising = asyncio.create_task(cluster.supervise())  # a node blocks once too many notifications are unread
     try:
         _start_nodes(cluster)
-        cluster.stopped.update(cluster.nodes)  # so a node that is powered off stays off
+        cluster.stopped.update(cluster.nodes)  # so that `supervise` does not restart a node that is powered off
         await cluster.form()
         try:
             await populate(cluster)
@@ -110,7 +110,10 @@ def _start_nodes(cluster: InstalledCluster) -> None:
 
 
 def _link_programs(directory: Path) -> Path:
-    """Return the nodes' whole PATH. They reboot and manage firewalls, so they must not find the real programs."""
+    """Create the only directory on the nodes' PATH, with stubs for systemctl and ufw, and return it.
+
+    The nodes reboot and manage firewalls, so they must not find the real programs.
+    """
     directory.mkdir()
     for program in ("systemctl", "ufw"):
         (directory / program).write_text("#!/bin/sh\n")
@@ -122,7 +125,7 @@ def _link_programs(directory: Path) -> Path:
 
 
 async def _describe(node: Node, root: Path) -> None:
-    """Write the files of the archive that need a running manager."""
+    """Write the archive's files that are read from a running manager: the snapshot, unlock key and local objects."""
     await node.cli("swarm", "snapshot", "save", str(root / SAVED))
     (root / UNLOCK_KEY).write_text((await node.cli("swarm", "unlock-key", "--quiet")).out.strip())
     (root / LOCAL).write_text(json.dumps(await local_objects(node), indent=1))
@@ -160,7 +163,7 @@ def _files(directory: Path) -> dict[str, str]:
 
 
 def _check_coverage(state: StoreState) -> None:
-    """Exit unless every stored type has an instance. Print the fields that have their default value in all of them."""
+    """Exit unless every stored type has an instance. Print the fields that no instance sets to a non-default value."""
     found = [one for table in TABLES for row in state.rows(table).all() for one in _structs_in(row)]
     stored = {kind for table in TABLES for kind in _struct_types(msgspec.inspect.type_info(table.row))}
     for kind in sorted(stored, key=lambda kind: kind.__name__):
@@ -185,7 +188,7 @@ def _structs_in(value: object) -> Iterator[msgspec.Struct]:
 
 
 def _struct_types(annotation: msgspec.inspect.Type) -> Iterator[type]:
-    """Yield the struct types at any depth. msgspec describes a type with structs too, so `_structs_in` walks those."""
+    """Yield the struct types nested in an annotation. msgspec's type info is made of structs, which are walked."""
     return (one.cls for one in _structs_in(annotation) if isinstance(one, msgspec.inspect.StructType))
 
 

@@ -43,7 +43,7 @@ LIBRARIES: Final = ("bzip2", "libexpat", "libffi", "liblzma", "libmpdec", "libuu
 PYTHON_SPEC: Final = f"python={PYTHON}[build=*_cp{PYTHON.replace('.', '')}]"  # not the free-threaded build
 RESTIC: Final = f"restic={MIN_VERSIONS['restic']}"
 ASSEMBLY_ONLY: Final = ("pip", "py-rattler")
-"""The dependencies that servers do not need. They would make an archive half as large again."""
+"""The dependencies that servers do not need. They would make an archive 50 % larger."""
 
 
 def required_versions(architecture: str) -> dict[str, str]:

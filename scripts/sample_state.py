@@ -254,12 +254,12 @@ SPARE_NODE_COMMANDS: Final = (
     "service update -q --constraint-rm node.hostname==node3 visitor",
     "node update --availability pause node3",
 )
-"""These leave a volume and one task on node3, which then gets no others."""
+"""Commands that leave a volume and one task on node3, which then gets no other tasks."""
 CREATE_MEMBERS: Final = (
     f"service create -d --name members {CONTAINER} --constraint node.hostname==node2 --replicas 3"
     " --replicas-max-per-node 2 --mount source=member-{{.Task.Slot}},target=/data pause:1"
 )
-"""The third member finds no node, so updates wait for it."""
+"""Creates a service whose third member cannot be scheduled, so that updates wait for that member."""
 BACKUP_COMMANDS: Final = (
     f"backup target add --quiet --keep-state 7300d main {{root}}/{BACKUPS}",
     f"service create -q --name ledger {CONTAINER} --label {STACK_LABEL}=shop"
@@ -278,12 +278,12 @@ TRANSFER_COMMANDS: Final = (
     "volume import --node node1 imported {root}/pause.tar",
 )
 FAILING_COMMANDS: Final = ("backup run dumped", "volume move --from node1 --to node2 named")
-"""The image has no program for the dump, and a standalone container uses the volume. Both errors are stored."""
+"""Commands whose errors get stored: the image has no dump program, and a standalone container uses the volume."""
 CREATE_STUCK: Final = (
     "service create -q --process --name stuck --replicas 4 --env NODE={{.Node.Hostname}} --update-monitor 1s"
     " --update-order start-first --ready-cmd '[ $NODE = node2 ]' -- /bin/sleep 1000"
 )
-"""Its tasks become ready only on node2, so a move to another node never ends."""
+"""Creates a service whose tasks become ready only on node2, so that a move to another node never ends."""
 ISSUER_PORT: Final = 9400
 CA_PORT: Final = 14000
 USER_PORT: Final = 2376
@@ -337,7 +337,7 @@ async def populate(cluster: Cluster) -> None:
     """Create objects of every kind, some in a Raft snapshot and the rest in the log after it."""
     node, root = cluster.manager, cluster.root
     await _write_files(cluster)
-    await node.cli("swarm", "update", "--defaults", "docker")  # until `_deploy_project`
+    await node.cli("swarm", "update", "--defaults", "docker")  # `_deploy_project` switches to the safe defaults
     await _rename(cluster, cluster[1], "former")
     await _rename(cluster, cluster[1], "node2")
     await _upgrade(node, root)
@@ -371,7 +371,8 @@ async def populate(cluster: Cluster) -> None:
     await _report_firewalls(cluster)
     await _begin_reboot(node, cluster[2])
     await node.cli("swarm", "update", "--firewall=false")  # the node that is down keeps its report
-    await node.cli("swarm", "ca", "--rotate", "--disconnect-users", "--detach")  # waits for that node
+    # The rotation stays unfinished, waiting for the node that is down.
+    await node.cli("swarm", "ca", "--rotate", "--disconnect-users", "--detach")
     for volume in await node.client.volumes.list():
         if not volume.driver:
             await asyncio.to_thread(Path(volume.mountpoint, "data").write_text, f"stored in {volume.name}")
@@ -424,7 +425,7 @@ async def _upgrade(node: Node, root: Path) -> None:
 
 
 async def _record_adoption(node: Node) -> None:
-    """Store what an interrupted `stack deploy --adopt` leaves. A real one would need Docker."""
+    """Store the record that an interrupted `stack deploy --adopt` leaves. A real adoption would need Docker."""
     record = adoption.Adoption(
         *("adopted", "old", (await node.client.nodes.get(node.name)).id),
         containers=(adoption.OldContainer("0123", "old-db-1", 1, True, "on-failure", 3),),
@@ -514,7 +515,7 @@ async def _back_up_and_move(cluster: Cluster) -> None:
 
 
 async def _lose_data(cluster: Cluster) -> None:
-    """Delete a replica's volume behind node2's back, while the manager has another volume with that name."""
+    """Delete a replica's volume from node2's disk, while the manager has another volume with that name."""
     node, worker = cluster.manager, cluster[1]
     create = f"service create -q --name bereft {CONTAINER} --volume-affinity require --mount src=lost,dst=/data pause:1"
     await _run_commands(node, (*_while_paused("node1", [create]), "service scale bereft=0", "volume create lost"))
@@ -560,7 +561,7 @@ async def _deploy(node: Node, file: Path, text: str, *options: str, version: int
 
 
 async def _update_and_roll_back(node: Node, root: Path) -> None:
-    """Update a ready-made image, return to its backups, and update it again, which leaves a restore point."""
+    """Update a third-party image, roll back with data, and update again, which leaves a restore point."""
     file = root / "wiki.yaml"
     await _deploy(node, file, WIKI_FILE)
     await _deploy(node, file, WIKI_FILE, version=2)
@@ -575,7 +576,7 @@ async def _update_and_roll_back(node: Node, root: Path) -> None:
 
 
 async def _fail_deploys(node: Node, root: Path) -> None:
-    """Fail one deploy in its backup, whose request then stays stored, and one in its first start on new data."""
+    """Make two deploys fail: one in its backup, whose request stays stored, and one in its first start on new data."""
     await _deploy(node, root / "shelf.yaml", FAILING_DUMP_FILE)
     await _deploy(node, root / "shelf.yaml", FAILING_DUMP_FILE, version=2, status=1)
     await _deploy(node, root / "import.yaml", FAILING_IMPORT_FILE, status=1)
@@ -590,7 +591,7 @@ async def _begin_deploy(node: Node, root: Path) -> None:
 
 
 async def _time_symptom(node: Node) -> None:
-    """Leave a pending verdict with a symptom. It stays so for ten minutes, so this is one of the last steps."""
+    """Leave a pending verdict with a symptom. It lasts only ten minutes, so call this near the end."""
     create = "service create -d --process --name unheard --publish 8085:8000 --constraint node.hostname==node2"
     await _run_commands(node, [f"{create} -- /bin/sleep 1000"])
 
@@ -614,7 +615,7 @@ async def _report_firewalls(cluster: Cluster) -> None:
 
 
 async def _wait_for_member(node: Node) -> None:
-    """Leave a service with an update that waits for a member, after one that was allowed to proceed."""
+    """Leave a service whose update waits for a member, after an earlier update that was told to proceed."""
 
     async def is_waiting() -> bool:
         return (await node.client.services.get("members")).service.member_wait is not None
@@ -698,7 +699,7 @@ def _while_paused(name: str, lines: Iterable[str]) -> tuple[str, ...]:
 
 
 async def _run_commands(node: Node, lines: Iterable[str], statuses: Collection[int] = (0, 7)) -> None:
-    """Run commands, and check their exit statuses. `run` passes on the 7 of `/pause now`."""
+    """Run commands, and check their exit statuses. 7 is the status of `swarmpy run` with `/pause now`."""
     for line in lines:
         done = await node.cli(*shlex.split(line.replace("{root}", str(node.state_dir.parent))), check=False)
         assert done.status in statuses, f"{line}: {done.out}{done.err}"

@@ -69,7 +69,7 @@ with open("/filler", "wb", buffering=0) as file:
         except OSError: time.sleep(0.01)
 """,
 }
-"""The applications, in Python."""
+"""The Python source of each application that exhausts the server, by case name."""
 
 
 class Server:

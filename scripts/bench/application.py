@@ -1,4 +1,4 @@
-"""The images of the benchmarks that deploy: a small application on a large base, and a large image that is all new."""
+"""Images for the deploy benchmarks: a small application on a large base, and a large image with only new layers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _SOURCE_BYTES: Final = 10_000
 _COMMAND: Final = ("sh", "-c", "trap 'exit 0' TERM; sleep 86400 & wait")
 _DOCKERFILE: Final = f"FROM {BASE}\nCOPY version /app/version\nCMD {json.dumps(_COMMAND)}\n"
 _LAYER_SHARES: Final = (0.2, 0.7, 0.1)
-"""A distribution, the dependencies, and the application."""
+"""Each layer's share of the image's size: the distribution, the dependencies, and the application."""
 
 
 class Application:

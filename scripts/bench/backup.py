@@ -144,7 +144,10 @@ class RemoteTarget:
     directory: Path
 
     async def restic(self, *arguments: str, is_remote: bool = False) -> str:
-        """Run restic by hand: on the repository's files with the node's cache, or through the proxy without it."""
+        """Run restic directly on the repository's files, with the node's cache.
+
+        With `is_remote`, run it through the proxy and without that cache.
+        """
         access = repository_access(self.proxy.target, VOLUME)
         work_dir = self.directory.parent if is_remote else self.node.state_dir / WORK_DIRECTORY
         with contextlib.ExitStack() as cleanup:
@@ -238,7 +241,7 @@ async def time_pause(target: RemoteTarget) -> tuple[float, int]:
 async def age_repository(target: RemoteTarget, hours: int, *, is_maintained: bool) -> None:
     """Add the history of hourly backups, up to the moment before the next weekly maintenance.
 
-    Earlier weeks are generated without their warm-ups, and then get the maintenance that follows a trial restore.
+    Earlier weeks are generated without their warm-up snapshots, and are then pruned as they are after a trial restore.
     """
     latest = (await target.node.client.backups.points(VOLUME))[-1]
     key, snapshot = await target.restic("cat", "masterkey"), await target.restic("cat", "snapshot", latest.id)
@@ -254,7 +257,8 @@ async def age_repository(target: RemoteTarget, hours: int, *, is_maintained: boo
         async with open_repository(access, target.node.state_dir, "bench") as repository:
             await repository.free_space(has_retention=False)
     await asyncio.to_thread(add, range(1, recent_hours + 1))
-    await target.restic("stats", "--mode=raw-data")  # reads all that the node would have cached as it made it
+    # Fill restic's cache, as it would be if the node had made these backups itself.
+    await target.restic("stats", "--mode=raw-data")
     await asyncio.to_thread(os.sync)
 
 

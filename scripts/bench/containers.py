@@ -99,7 +99,7 @@ class SwarmpyDriver:
 
 @dataclass
 class DockerDriver:
-    """Its services name the image by ID, so that Docker does not ask a registry for it."""
+    """Runs the benchmark on Docker Swarm. Services name the image by ID, so that Docker queries no registry."""
 
     daemon: DockerDaemon
     image_id: str

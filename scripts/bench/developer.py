@@ -88,7 +88,7 @@ class Developer:
         await self.host.run(str(PROGRAM), "stack", "rm", STACK)
 
     async def _deploy(self, source: str, *options: str, mark: str = "") -> float:
-        """Deploy the stack, and wait until all tasks are new. Return what `Host.run` does."""
+        """Deploy the stack, and wait until all tasks are new. Return the result of `Host.run`."""
         replicas = len(self.cluster.nodes)
         old_ids = {task.id for task in await self.cluster.client.tasks.list()}
         deploy = ("stack", "deploy", *options, "--detach", "-c", self._app.write_stack(source, replicas), STACK)

@@ -50,7 +50,10 @@ urlpatterns = [path("", lambda request: HttpResponse("version 1"))]
 
 
 class Edit(NamedTuple):
-    """A replacement in one file. `cause` is text by which the deploy's output would explain it; empty if it is good."""
+    """A text replacement in one file.
+
+    `cause` is the text that the deploy's output must contain to explain the mistake; empty for a harmless edit.
+    """
 
     file: str
     old: str
@@ -60,7 +63,8 @@ class Edit(NamedTuple):
 
 GOOD_EDIT: Final = Edit("urls.py", "version 1", "version 2")
 _CONNECT: Final = 'import os, socket\nsocket.create_connection(("127.0.0.1", 5432))'
-MISTAKES: Final[Mapping[str, Edit]] = {  # first those that fail only at the update's deadline
+# Mistakes that fail only at the update's deadline come first, since they take longest.
+MISTAKES: Final[Mapping[str, Edit]] = {
     "bound-to-loopback": Edit("Dockerfile", "0.0.0.0:8000", "127.0.0.1:8000", "listens on 127.0.0.1:8000"),
     "wrong-published-target": Edit("compose.yaml", ":8000", ":5000", "listens on port 8000"),
     "typo-in-a-view": Edit("urls.py", 'HttpResponse("', 'HttpRespnse("', "status 500"),

@@ -1,7 +1,7 @@
 """The leader's API latency and the nodes' heartbeats during bulk work, compared with the idle swarm.
 
 The cluster must have a heartbeat period of one second (`fast_heartbeats`). A session then times out when a heartbeat is
-two seconds late, which at the default period is one missed heartbeat.
+two seconds late. At the default period, that delay equals one missed heartbeat.
 """
 
 from __future__ import annotations

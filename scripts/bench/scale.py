@@ -40,7 +40,7 @@ TASKS_TARGET_S: Final = 20.0
 LONG_TIMEOUT_S: Final = 1000.0
 CALL_TIMEOUT_S: Final = 60.0
 SETTLE_S: Final = 20.0
-"""Longer than the heartbeat timeout of 1,000 workers, so that a node that is wrongly marked down shows."""
+"""The observation time. It exceeds the heartbeat timeout of 1,000 workers, to catch nodes wrongly marked down."""
 
 
 class FleetProcess:

@@ -35,7 +35,7 @@ from swarmpy.model.states import MountType
 from tests.support.overlay_swarm import OverlaySwarm, service
 
 SETTLE_S: Final = 15.0
-"""Longer than a node keeps its idle helper processes."""
+"""How long to wait before measuring, so that the node's idle helper processes have exited."""
 _MIB_PER_MB: Final = 1e6 / 2**20
 
 
@@ -86,7 +86,7 @@ async def measure_docker() -> dict[str, float]:
 
 
 def summarize(system: str, rounds: list[dict[str, float]]) -> float:
-    """Print the median of each process, and return that of their sum."""
+    """Print the median memory of each process, and return the median of the rounds' totals."""
     print_table((system, "PSS MiB"), [(name, median([sizes[name] for sizes in rounds])) for name in rounds[0]])
     return round(median([sum(sizes.values()) for sizes in rounds]), 1)
 

@@ -55,7 +55,8 @@ async def measure(file: Path, rounds: int, round_trip_ms: float) -> None:
             update_s[services] = median(times[1:])
         await time_deploy(host, file, UNCHANGED_SERVICES, 0, is_chain=False)
         with delayed(network, (1, CLIENT_HOST_NUMBER), round_trip_ms / 1000):
-            await time_deploy(host, file, UNCHANGED_SERVICES, 0, is_chain=False)  # the switch may still be starting
+            # Warm up without timing, since the delaying switch may still be starting.
+            await time_deploy(host, file, UNCHANGED_SERVICES, 0, is_chain=False)
             times = [await time_deploy(host, file, UNCHANGED_SERVICES, 0, is_chain=False) for _ in range(rounds)]
     ratio, unchanged_s = update_s[CHAIN_LENGTH] / update_s[1], median(times)
     print_table(

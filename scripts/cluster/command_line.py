@@ -17,7 +17,7 @@ from swarmpy.aio.cancellation import wait_readable
 CLI_BUG: Final = re.compile(
     r"^[^|\n]*(Traceback|Stack) \(most recent call last\)|swarmpy failed \(.*this is a bug", re.MULTILINE
 )
-"""A stack trace, or the message that replaces one. After a `|`, the CLI only quotes a task's output."""
+"""Matches a stack trace, or the CLI's bug message. A trace after a `|` is only a task's quoted output."""
 _KEEPALIVE_LINE: Final = re.compile(r"^\[\d+ s\] .*\n", re.MULTILINE)
 
 
@@ -47,7 +47,7 @@ async def run(args: Sequence[str], environ: Mapping[str, str], *, stdin: bytes =
 
 
 def without_keepalives(output: str) -> str:
-    """Remove the lines that a command prints after a silence, since they depend on how busy the machine is."""
+    """Remove the keepalive lines that a command prints when idle, since they depend on the machine's load."""
     return _KEEPALIVE_LINE.sub("", output)
 
 

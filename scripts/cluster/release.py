@@ -25,7 +25,7 @@ def export_sources(commit: str, directory: Path, *paths: str) -> None:
 
 
 def backport_syscalls(sources: Path) -> None:
-    """Let releases up to 0.2.0 run on a Python without `os.pidfd_open`, by giving them the later releases' fallback."""
+    """Let releases up to 0.2.0 run on a Python without `os.pidfd_open`, by patching in the later fallback."""
     if hasattr(os, "pidfd_open") or (sources / "swarmpy/linux/syscalls.py").exists():
         return
     future = "from __future__ import annotations\n"

@@ -1,4 +1,4 @@
-"""A switch that delays every frame, for kernels without netem. TCP's own windows see the delay, unlike with a proxy."""
+"""A switch that delays every frame, for kernels without netem. Unlike with a proxy, TCP sees the delay end to end."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarmpy.worker.machine.namespace import open_in
 _ETH_P_ALL: Final = 3
 _SOL_PACKET: Final = 263
 _PACKET_VNET_HDR: Final = 15
-"""Prefixes each frame with its offload state, so that frames of 64 kB pass whole and without checksums."""
+"""A socket option that prefixes each frame with its offload state, so 64 kB frames pass unsplit and unchecksummed."""
 _SO_RCVBUFFORCE: Final = 33
 _DESTINATION: Final = slice(10, 16)
 _MAX_FRAME_BYTES: Final = 1 << 17

@@ -91,8 +91,8 @@ def stage(root: Path, staging: Path) -> None:
 def write_config(root: Path) -> Path:
     """Write a copy of mkdocs.yml to build/, and return its path.
 
-    Zensical deletes the directory .cache beside its configuration. The repository's own holds the image layers of
-    `make apps` and `make trial`, which take minutes to build.
+    Zensical deletes the directory .cache beside its configuration. The repository's .cache must survive: it holds the
+    image layers of `make apps` and `make trial`, which take minutes to build.
     """
     config = root / "build" / "mkdocs.yml"
     config.write_text(re.sub(r"(?m)^(docs_dir|site_dir): build/", r"\1: ", (root / "mkdocs.yml").read_text()))

@@ -139,7 +139,7 @@ def _check_machine(stages: list[str]) -> None:
 
 @contextlib.contextmanager
 def _exclusive(output: Path) -> Iterator[None]:
-    """Empty a run's output directory, and keep a second run with the same seed out of it."""
+    """Lock and empty a run's output directory. Exit if another run with the same seed is using it."""
     with output.with_suffix(".lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -152,7 +152,7 @@ def _exclusive(output: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _machine(mode: int) -> Iterator[None]:
-    """Lock the machine against other runs. Clusters can share it; benchmarks cannot."""
+    """Take the machine-wide lock: shared for cluster stages, and exclusive for benchmarks."""
     with _MACHINE_LOCK.open("w") as lock:
         try:
             fcntl.flock(lock, mode | fcntl.LOCK_NB)
@@ -163,7 +163,10 @@ def _machine(mode: int) -> Iterator[None]:
 
 
 def _describe_commit() -> str:
-    """The results that earlier runs have recorded are no change, so stages can run one at a time on one commit."""
+    """Return the commit's hash, with a note if there are uncommitted changes.
+
+    Results that earlier runs have recorded do not count as changes, so stages can run one at a time on one commit.
+    """
     results = (f":(exclude){path.relative_to(ROOT)}" for path in (published.RUNS, figures.DATA, figures.PAGE))
     changes = _git("status", "--porcelain", "--", ".", *results)
     return _git("rev-parse", "HEAD") + (" with uncommitted changes" if changes else "")

@@ -28,7 +28,7 @@ def candidate(commit: str, given: Path | None) -> ReleaseArchive:
     """Return the archive of the checkout, which is at `commit`.
 
     Raises:
-        TrialError: the archive has other code, so a report would name the wrong commit.
+        TrialError: the archive's code differs from the checkout, so a report would name the wrong commit.
     """
     archive = read_archive(given.resolve() if given else _build_once(commit, contextlib.nullcontext(ROOT)))
     if changed := changed_files(archive.path, PACKAGE):
@@ -60,7 +60,7 @@ def changed_files(archive: Path, package: Path) -> list[str]:
 def _exported(commit: str) -> Iterator[Path]:
     with tempfile.TemporaryDirectory() as directory:
         export_sources(commit, Path(directory))
-        if (ROOT / _TERMINAL).exists():  # it comes with an installation, and is not in Git
+        if (ROOT / _TERMINAL).exists():  # the terminal's files are added by an installation, and are not in Git
             shutil.copytree(ROOT / _TERMINAL, Path(directory, _TERMINAL))
         yield Path(directory)
 
@@ -70,7 +70,7 @@ def _build_once(commit: str, sources: contextlib.AbstractContextManager[Path]) -
     directory.mkdir(parents=True, exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # another run may be building it
-        if not any(directory.glob("*.sha256")):  # written last
+        if not any(directory.glob("*.sha256")):  # the checksum is written last, so it marks a complete build
             print(f"Building the archive of {commit} into {directory}; this takes a few minutes.", flush=True)
             with sources as tree:
                 python = sys.executable if tree == ROOT else python_for(tree)

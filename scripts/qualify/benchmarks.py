@@ -1,4 +1,4 @@
-"""The benchmarks stage: runs the headline benchmarks beside their peers, and compares with the last release."""
+"""The benchmarks stage: runs the headline benchmarks against other products and against the last release."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _CONDA_PEERS: Final = ("caddy", "traefik")
 
 
 def missing_peers() -> list[str]:
-    """Return a remedy for each missing program. Without its peer, a benchmark skips the comparison."""
+    """Return how to install each missing program. A benchmark skips its comparison if the other product is missing."""
     names = (benchmark.command.split()[0] for benchmark in figures.read_benchmarks())
     packages = sorted({package for name in names for package in missing_programs(name).values()})
     problems = [f"the benchmarks need more programs: apt-get install {' '.join(packages)}"] if packages else []

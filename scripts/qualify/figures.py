@@ -56,7 +56,7 @@ class Figure(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def baseline(self) -> Result | None:
-        """The last release's result. Runs of this release do not move it, or small falls would add up unnoticed."""
+        """The last release's result. Runs of this release do not replace it, or small regressions would add up."""
         return self.previous if self.release == __version__ else self.recorded
 
 
@@ -72,7 +72,7 @@ def read_benchmarks() -> list[Benchmark]:
 
 
 def parse_results(lines: Iterable[str]) -> dict[str, Result]:
-    """Return the results that have a peer in the output of benchmarks, by name."""
+    """Parse the benchmarks' output, and return the results that include a peer's value, by name."""
     rows = (json.loads(line) for line in lines if is_result(line))
     return {row["bench"]: msgspec.convert(row, Result) for row in rows if row.get("peer")}
 

@@ -21,7 +21,7 @@ class InstalledHosts(Hosts):
     def __init__(self, archive: Path) -> None:
         super().__init__()
         self.archive = archive
-        """The release that a new host gets."""
+        """The release archive that is installed on a new host."""
         self._servers: list[Server] = []
 
     def new_node(self, *, name: str = "") -> Node:

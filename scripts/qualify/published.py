@@ -51,7 +51,7 @@ def run_of(report: Report, now_s: float) -> Run:
 
 
 def _shortened(failure: str) -> str:
-    """The whole message stays in the report. It may quote a command's output, with the paths of that machine."""
+    """Shorten a failure for publication, and remove the checkout's path. The report keeps the whole message."""
     return failure.replace(f"{ROOT}/", "")[: 2 * _MAX_FAILURE_LENGTH]
 
 
@@ -62,8 +62,8 @@ def read_runs() -> list[Run]:
 def table(runs: Sequence[Run]) -> str:
     """Return the verdicts of the release that was qualified last.
 
-    A stage has a row for each run on the commit that it last ran on, so a retry hides no failure. Its runs on earlier
-    commits are counted.
+    Each stage gets a row for every run on the last commit that it ran on, so a retry hides no failure. Runs on earlier
+    commits are only counted.
     """
     ordered = sorted(runs, key=lambda run: (run.ended_at, run.seed))
     shown = [run for run in ordered if run.release == ordered[-1].release]

@@ -29,13 +29,13 @@ from tests.support.terminal import TerminalSession
 PAGE: Final = "docs/guide/lost-swarm.md"
 _NEW_SERVER: Final = re.compile(r"root@203\.0\.113\.(\d+)")
 _UPLOADED: Final = "uploaded"
-"""A service with a swarm image, which must be the first image on each new server."""
+"""The name of a service with a swarm image. That image must be the first that each new server gets."""
 _DESTROYED_DATA: Final = ("order", "patroni")
-"""The clients whose writes are on the hosts' disks. The uploads are on a file server."""
+"""The load clients whose writes are lost with the hosts' disks. The upload client writes to a file server."""
 
 
 async def rebuild(production: Production, hosts: InstalledHosts, archive: ReleaseArchive, cli: Path) -> Outcome:
-    """Rebuild the swarm from a last backup. Every write that was acknowledged before it began must be there."""
+    """Rebuild the swarm from a last backup. Every write that was acknowledged before that backup must survive."""
     guide = [command for command in commands(PAGE) if not command.not_run]
     reader = _Reader(production, archive, cli)
     reader.trust((await production.cli("route", "ca", quiet=True)).out)
@@ -77,7 +77,7 @@ async def _create_uploaded_service(production: Production) -> None:
 
 
 async def _follow(production: Production, reader: _Reader, guide: list[Command]) -> None:
-    """Type the commands, and between them do what is specific to this production."""
+    """Run the guide's commands, and between them the extra steps that this production needs."""
     for command in guide:
         if command.text.startswith("curl "):
             await reinitialize_replicas(production)  # as the production's README says
@@ -88,7 +88,8 @@ async def _follow(production: Production, reader: _Reader, guide: list[Command])
             await production.cli("service", "scale", f"{_UPLOADED}={len(production.hosts.nodes)}")
             await production.cli("service", "rm", _UPLOADED)
             await production.import_images()  # in place of a registry
-            await production.cli("service", "rm", "load")  # its records have no backup, and its host is gone
+            # The load service's records have no backup, and its host is gone.
+            await production.cli("service", "rm", "load")
 
 
 async def _check_data(production: Production, backup_s: float) -> list[str]:
@@ -102,7 +103,7 @@ async def _check_data(production: Production, backup_s: float) -> list[str]:
 
 
 class _Reader:
-    """The guide's reader, whose laptop has the candidate's CLI and archive, and no context of the lost swarm."""
+    """Simulates the guide's reader, whose laptop has the candidate's CLI and archive, but no old context."""
 
     def __init__(self, production: Production, archive: ReleaseArchive, cli: Path) -> None:
         hosts, bucket = production.hosts, production.bucket

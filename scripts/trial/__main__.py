@@ -86,7 +86,7 @@ def main() -> int:
 
 
 def require_programs(*, production: bool = True) -> None:
-    """Exit with the packages to install if a program is missing. Only the production needs those for backups."""
+    """Exit with the packages to install if a program is missing. Only `production` needs the backup programs."""
     if missing := [package for program, package in PACKAGES.items() if not shutil.which(program)]:
         sys.exit(f"the trial needs more programs: apt-get install {' '.join(missing)}")
     if production and (missing := [package for name, package in CONDA_PACKAGES.items() if not shutil.which(name)]):

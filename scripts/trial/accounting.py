@@ -30,7 +30,7 @@ class Period:
 
 @dataclass(frozen=True)
 class AfterBackup:
-    """The period from the start of a backup to the loss of the data. A restore lacks these clients' writes in it."""
+    """The period from the start of a backup to the loss of the data. A restore loses what `clients` wrote in it."""
 
     period: Period
     clients: Collection[str]
@@ -79,7 +79,7 @@ class Result:
         lost: the number of acknowledged writes, of this event or an earlier one, that were first missed after it. None
             if the data could not be read.
         hang: the longest wait while a node was marked down; None if the event loses no single node.
-        rerouting: None unless the steady client ran while a host was lost.
+        rerouting: how traffic was routed around a lost host; None unless the steady client ran during that loss.
         errors: the event's own checks that failed.
         after_backup: the acknowledged writes that are missing because they are newer than the restored backup. They do
             not count as `lost`.
@@ -132,7 +132,7 @@ def rerouting(operations: Iterable[Operation], loss: Loss) -> Rerouting | None:
 
 
 def recoverable(operations: Iterable[Operation], gaps: Collection[AfterBackup]) -> list[Operation]:
-    """Return the operations whose writes must have survived: those that were not in flight after a restored backup."""
+    """Return the operations whose writes must have survived, which excludes those newer than a restored backup."""
     return [
         each
         for each in operations

@@ -1,4 +1,4 @@
-"""Finds a host's containers through cgroups and /proc, which works without managers and during a cut."""
+"""Finds a host's containers through cgroups and /proc, which works without managers and during a network partition."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def cgroup_leaders(node: Node) -> Iterator[tuple[Path, int]]:
 
 
 def running_programs(node: Node) -> Iterator[Program]:
-    """Yield the programs of a host's tasks. A container that is only prepared does not have their environment yet."""
+    """Yield the main process of each task on a host. Containers that are created but not started are skipped."""
     for pid in (pid for _, pids in _cgroups(node) for pid in pids):
         if _PID_1_OF_CONTAINER.search(proc.read(pid, "status")):
             environ = dict(re.findall(r"(SWARMPY_\w+)=([^\0]*)", proc.read(pid, "environ").decode(errors="replace")))

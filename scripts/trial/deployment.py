@@ -1,4 +1,4 @@
-"""Services on the trial's hosts: the commands that operate them, and their visitors."""
+"""Runs commands against the services on the trial's hosts, and the load clients that visit them."""
 
 from __future__ import annotations
 

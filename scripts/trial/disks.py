@@ -20,7 +20,8 @@ from swarmpy.worker.volume.mount_syscalls import unmount
 _SIZE_BYTES: Final = 3 << 30
 _EXT4_IOC_SHUTDOWN: Final = 0x8004587D
 _EXT4_GOING_FLAGS_NOLOGFLUSH: Final = 2
-# `read` also returns when the caller dies. Otherwise the host's processes would stay blocked, and could not be killed.
+# Freezes a file system for $2 seconds. `read` also returns if the caller dies, so the disk is always thawed. Otherwise
+# the host's processes would stay blocked, and could not be killed.
 _STALL: Final = 'fsfreeze --freeze "$1" && { read -t "$2"; fsfreeze --unfreeze "$1"; }'
 
 
@@ -62,7 +63,8 @@ class Disk:
                 *("bash", "-c", _STALL, "bash", f"/dev/fd/{root}", f"{duration_s:.1f}"),
                 stdin=subprocess.PIPE,
                 pass_fds=[root],
-                env={"PATH": os.environ["PATH"]},  # without the run's mark, so that its clean-up does not kill this
+                # Omit the variable that marks the run's processes, so that cleanup does not kill this before it thaws.
+                env={"PATH": os.environ["PATH"]},
                 start_new_session=True,
             )
         assert process.stdin is not None
@@ -83,7 +85,7 @@ class Disk:
 
     @contextlib.contextmanager
     def _open_root(self) -> Iterator[int]:
-        """Open the top directory. Raise if the disk is not mounted, since a fault would then hit this machine's own."""
+        """Open the top directory. Raise if the disk is not mounted, or a fault would hit this machine's disk."""
         root = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
             if os.fstat(root).st_dev == self.directory.parent.stat().st_dev:

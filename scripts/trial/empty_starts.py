@@ -1,6 +1,6 @@
 """Recognition of the tasks that started on an empty volume, by what their programs log. Pure.
 
-The programs' own word is independent of the swarm's records of where the data is, which the trial tests.
+The logs are independent of the swarm's records of where the data is, and the trial tests those records.
 """
 
 from __future__ import annotations

@@ -33,15 +33,15 @@ STALL_S: Final = 90.0
 """How long one step of the conversion to the mesh may take."""
 _MEMBERS: Final = ("pg_etcd", "pg_patroni")
 _SHOP_DATA: Final = ("shop_db", "shop_redis")
-"""The shop's services that have a volume, each of the same name."""
+"""The shop's services that have a volume. Each volume has the name of its service."""
 
 
 @dataclass(frozen=True)
 class Event:
-    """A row of the table.
+    """An event of the trial: an entry of `EVENTS`.
 
     Args:
-        run: causes the event. If it loses a node, it returns when.
+        run: causes the event. If the event loses a node, it returns the time of that loss.
         keeps_serving: the event is planned and does not restart the shop's database, so no web request may fail.
         primary_on: selects the host to which Patroni's primary is moved beforehand, to make the event hit it.
         empties: the replica whose data the event discards on purpose, and which may therefore start empty.
@@ -163,7 +163,7 @@ async def drain_with_volumes(production: Production) -> None:
     """Drain the host of the shop's database, taking the volumes along. Then bring it back, and them too."""
     drained = production.data_host
     try:
-        # The other hosts have their members already, so these wait here, and the command's status is 1.
+        # The members cannot move, since every other host has its own. They wait here, and the drain exits with 1.
         done = await production.cli("node", "drain", "--move-volumes", "--yes", drained.name, check=False)
         if sorted(re.findall(r"no node runs (\w+)", done.err)) != sorted(_MEMBERS):
             raise TrialError(f"the drain did not leave just the members behind: {done.err.strip()[-500:]}")
@@ -173,7 +173,8 @@ async def drain_with_volumes(production: Production) -> None:
     finally:
         await production.cli("node", "update", "--availability=active", drained.name)
     await production.wait_until_healthy()
-    await production.cli("volume", "move", "shop_db", "--to", drained.name)  # it may have gone to the control host
+    # The drain may have moved the database to the control host.
+    await production.cli("volume", "move", "shop_db", "--to", drained.name)
 
 
 async def host_of_shop_data(production: Production) -> Node:
@@ -193,7 +194,7 @@ async def lost_disk(production: Production) -> None:
     """Boot a host without the volumes of the shop's database and Redis, and apply the remedies of the issues."""
     host, backup_s = production.data_host, time.time()
     await production.cli("backup", "run")
-    await asyncio.sleep(5.0)  # for some orders that no backup has
+    await asyncio.sleep(5.0)  # let some orders arrive that are in no backup
     await production.hosts.lose_volumes(host, *_SHOP_DATA)
     production.after_backups.append(AfterBackup(Period(backup_s, time.time()), ("order",)))
     await production.hosts.power_on(host)
@@ -269,7 +270,7 @@ async def mesh_conversion(production: Production) -> None:
         elif time.time() > since_s + STALL_S:
             waits = (await production.cli("operation", "ls")).out
             raise TrialError(f"the conversion has taken no step for {STALL_S:g} s:\n{waits}")
-    await production.cli("swarm", "update", "--mesh")  # it follows the conversion to its end
+    await production.cli("swarm", "update", "--mesh")  # this command waits until the conversion has ended
 
 
 async def full_disk(production: Production) -> None:

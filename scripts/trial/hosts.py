@@ -134,7 +134,7 @@ class Hosts(Cluster):
             await node.ready()
 
     def restart_daemon(self, node: Node) -> None:
-        """Start a killed swarmpyd again, as systemd would. It is not a boot, so it joins its children's mounts."""
+        """Start a killed swarmpyd again, as systemd would. It joins its surviving children's mount namespace."""
         boot, node.wrap = node.wrap, ("nsenter", f"--mount=/proc/{node.pid('worker')}/ns/mnt")
         try:
             node.start()
@@ -156,7 +156,7 @@ class Hosts(Cluster):
 
     def _cut_power(self, node: Node) -> None:
         disk = self.disk(node)
-        node.freeze()  # first, so that it sees no errors from its disk
+        node.freeze()  # freeze first, so that the node sees no errors from its disk
         disk.lose_power()  # before its containers end, since unmounting their file systems flushes the disk
         node.power_off()
         disk.unmount()

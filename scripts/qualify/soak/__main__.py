@@ -24,7 +24,7 @@ from scripts.trial.runner import running_production
 
 OUTPUT: Final = ROOT / "build" / "soak"
 _SLOWDOWN: Final = 2.0
-"""Half of the trial's load, so that two soaks fit on two cores."""
+"""Divides the clients' request rate. With half of the trial's load, two soaks fit on two cores."""
 
 
 def main() -> int:

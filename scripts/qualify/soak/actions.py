@@ -37,7 +37,7 @@ _KILL_INTERVAL_S: Final = 10.0
 
 
 async def deploy(production: Production, step: Step) -> None:
-    """Deploy the other one of the two good releases."""
+    """Deploy whichever of the two good releases is not running now."""
     image = _other_release(production)
     await production.deploy_shop(image)
     production.release = image
@@ -47,9 +47,9 @@ async def killed_deploy(production: Production, step: Step) -> None:
     """Kill a deploy's client after 1 to 13 s. The deploy must succeed without it, or have changed nothing."""
     image, earlier = _other_release(production), await _last_ended_deploy(production)
     before = await _shop_specs(production)
-    with contextlib.suppress(TimeoutError):  # the command gets SIGKILL
+    with contextlib.suppress(TimeoutError):  # the timeout kills the command with SIGKILL
         await asyncio.wait_for(production.deploy_shop(image), step.duration_s / 3)
-    await asyncio.sleep(DEFAULT_TIMEOUT_S)  # its last call may still take effect
+    await asyncio.sleep(DEFAULT_TIMEOUT_S)  # the killed client's last call may still take effect
     latest = await _last_ended_deploy(production)
     if latest.id == earlier.id or latest.is_staging:
         if await _shop_specs(production) != before:
@@ -67,7 +67,7 @@ async def _shop_specs(production: Production) -> dict[str, ServiceSpec]:
 
 async def _last_ended_deploy(production: Production) -> StackDeploy:
     async def poll() -> StackDeploy | None:
-        with contextlib.suppress(SwarmError):  # another step may have taken the leader
+        with contextlib.suppress(SwarmError):  # another step may have killed the leader
             latest, *_ = await production.control_host.client.deploys.list("shop")
             return None if latest.is_active else latest
         return None
@@ -125,7 +125,7 @@ async def drain(production: Production, step: Step) -> None:
 
 
 async def drain_database(production: Production, step: Step) -> None:
-    """Drain the host of the shop's database, which must wait for it."""
+    """Drain the host of the shop's database, which must then wait for that host."""
     async with _drained(production, production.data_host):
         await asyncio.sleep(step.duration_s / 2)
 
@@ -143,7 +143,7 @@ async def _drained(production: Production, host: Node, *options: str) -> AsyncIt
         return not (await production.cli("node", "update", "--availability=active", host.name, check=False)).status
 
     try:
-        # The other hosts have their members of etcd and Patroni already, so the command's status is 1.
+        # The etcd and Patroni members cannot move, since every other host has its own. So the drain exits with 1.
         done = await production.cli("node", "drain", "--yes", *options, host.name, check=False)
         if "no node runs pg_" not in done.err:
             raise CommandError(f"the drain did not leave the members behind: {done.err.strip()[-500:]}")
@@ -205,14 +205,14 @@ async def partition(production: Production, step: Step) -> None:
 
 
 async def partial_partition(production: Production, step: Step) -> None:
-    """Cut the link between a host and the next."""
+    """Cut the link between the step's host and the next host."""
     hosts = production.hosts
     with hosts.cut_links([(hosts[step.host], hosts[(step.host + 1) % HOSTS])]):
         await asyncio.sleep(step.duration_s)
 
 
 async def total_partition(production: Production, step: Step) -> None:
-    """Cut all links between the hosts. The visitors still reach each."""
+    """Cut all links between the hosts. The load clients can still reach every host."""
     with production.hosts.cut_links(itertools.combinations(production.hosts.nodes, 2)):
         await asyncio.sleep(step.duration_s)
 

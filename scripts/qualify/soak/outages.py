@@ -1,4 +1,4 @@
-"""When the web clients' requests may fail during a round. Pure.
+"""Computes the periods of a round in which the web clients' requests may fail. No I/O.
 
 Every bound is a sum of the product's documented timeouts, and none comes from a run. A client that does not need the
 lost host may fail only while the swarm notices the loss, and the return. Here a host without the database is cut off:
@@ -32,9 +32,9 @@ from swarmpy.worker.session.session import RETRY_CAP_S
 
 _ELECTION_S: Final = 2 * RaftCoreConfig().election_ticks * RaftThreadConfig().tick_s
 NODE_DOWN_S: Final = _ELECTION_S + MAX_MISSED_AFTER_FAILOVER * ClusterSpec().heartbeat_period_s
-"""Until a lost node is marked down, if it was the leader. The other nodes route around it sooner."""
+"""The time until a lost node is marked down, if it was the leader. The other nodes route around it sooner."""
 RECONNECT_S: Final = 2 * PING_S + RETRY_CAP_S
-"""Until a node has given up a dead session, and has opened another."""
+"""The time until a node has given up a dead session and opened a new session."""
 
 
 @dataclass(frozen=True)
@@ -42,10 +42,10 @@ class Bound:
     """The outage that a kind of fault may cause.
 
     Args:
-        recovery_s: from the repair until the host's tasks serve again.
-        rerouting_s: after the fault and after the repair, for clients that do not need the host. None if they are not
-            protected from it, because its tasks still seem alive.
-        hosts: how many hosts' tasks it hits, from the step's own on.
+        recovery_s: the time from the repair until the host's tasks serve again.
+        rerouting_s: how long clients that do not need the host may fail, after the fault and after the repair. None if
+            the swarm cannot route around the fault, because the host's tasks still seem alive.
+        hosts: the number of hosts whose tasks the fault affects, starting with the step's host.
     """
 
     recovery_s: float
@@ -89,7 +89,8 @@ def allowed_outages(client: str, steps: Sequence[tuple[Step, Period]], placement
             return [Period(at_s, at_s + length_s) for at_s, length_s in windows if length_s]
     if not (causes := [*faults, *stops]):
         return []
-    # Two faults cost the quorum, and an operation may put tasks on the faulty host. Each recovery may await the other.
+    # Allow one long outage. Two faults lose the quorum, an operation may put tasks on the faulty host, and one recovery
+    # may have to wait for the other.
     recovery_s = sum(BOUNDS[step.action.name].recovery_s for step, _ in faults) + STARTUP_GRACE_S * len(stops)
     return [Period(min(ran.start_s for _, ran in causes), max(ran.end_s for _, ran in causes) + recovery_s)]
 
@@ -97,7 +98,7 @@ def allowed_outages(client: str, steps: Sequence[tuple[Step, Period]], placement
 def excess_failures(
     operations: Sequence[Operation], steps: Sequence[tuple[Step, Period]], placement: Placement, judged: Period
 ) -> Iterator[str]:
-    """Yield a message for each web client with requests that ended during `judged`, and must not have failed."""
+    """Yield a message for each web client whose requests failed during `judged`, outside the allowed outages."""
     for client in WEB_CLIENTS:
         allowed = allowed_outages(client, steps, placement)
         ended = [each for each in operations if each.client == client and judged.start_s < each.end_s <= judged.end_s]

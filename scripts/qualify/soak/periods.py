@@ -18,7 +18,7 @@ ACME_HOST: Final = "shop.example.com"
 ACME_LIFETIME_S: Final = 360
 BACKUP_PERIOD_S: Final = 180
 LOG_RETENTION_S: Final = 600
-"""Longer than a round, so that the check for empty starts still finds the round's logs."""
+"""The log retention. It is longer than a round, so that the check for empty starts still finds the round's logs."""
 _BACKUP_KEEP: Final = "10m"
 _SCHEDULE: Final = f"*/{BACKUP_PERIOD_S // 60} * * * *"
 _MEMBERS: Final = ("pg_etcd", "pg_patroni")
@@ -26,7 +26,7 @@ _MEMBERS: Final = ("pg_etcd", "pg_patroni")
 
 @contextlib.asynccontextmanager
 async def short_periods(production: Production) -> AsyncIterator[None]:
-    """Change the settings. Afterwards the stacks are as before, unless the body raises."""
+    """Shorten the swarm's periods during the block. The stacks are restored afterwards, unless the block raises."""
     (directory := production.hosts.root / "soak").mkdir()
     services = production.control_host.client.services
     policies = {name: (await services.get(name)).service.spec.backup for name in _MEMBERS}

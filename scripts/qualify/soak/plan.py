@@ -32,7 +32,7 @@ class Action:
 
     Args:
         run: performs a step. It returns once it has repaired whatever it broke.
-        cards: how often it is in the deck.
+        cards: how many copies of the action are in the shuffled deck, which sets how often it is drawn.
         min_duration_s: roughly how long an operation takes at least. An overlapping step starts within that time.
         changes: what it changes. Operations that change the same thing do not overlap, since one would undo the other.
         stops_database: it interrupts the shop's single database, so requests that need the database may fail.
@@ -52,8 +52,8 @@ class Action:
 class Step:
     """One operation or fault, which starts `delay_s` into its round.
 
-    `host` is the index of the host that a fault hits, and `duration_s` is how long it lasts. An operation uses them for
-    its own choices.
+    `host` is the index of the host that a fault hits, and `duration_s` is how long it lasts. An operation uses both as
+    random inputs.
     """
 
     action: Action
@@ -71,7 +71,8 @@ def draw_rounds(seed: int, actions: Sequence[Action]) -> Iterator[Round]:
     cards = [action for action in actions for _ in range(action.cards)]
     deck: list[Action] = []
     for has_two_steps in itertools.cycle((False, True)):
-        if len(deck) <= len(cards):  # a whole deck in reserve has a partner for the first step, if there is any
+        # Keep a whole deck in reserve, so that it contains every action that could overlap with the first step.
+        if len(deck) <= len(cards):
             deck += rng.sample(cards, len(cards))
         first = _draw_step(rng, deck.pop(0))
         partner = next((action for action in deck if action.changes.isdisjoint(first.action.changes)), None)

@@ -1,4 +1,4 @@
-"""Bugs that the soak must find, each with another check. They are planted in a copy of the sources."""
+"""Bugs that are planted in a copy of the sources to test the soak. Each must be found by a different check."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from scripts.qualify.soak.result import Check
 
 @dataclass(frozen=True)
 class Bug:
-    """In `file`, `wrong` replaces `right`. A soak that draws from `actions` must then fail `check`."""
+    """A bug that replaces the text `right` with `wrong` in `file`. A soak of `actions` must then fail `check`."""
 
     file: str
     right: str

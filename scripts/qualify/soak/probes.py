@@ -27,14 +27,14 @@ from swarmpy.worker.logs.retention import KeptLog
 from swarmpy.worker.machine.namespace import open_in
 
 _WRITABLE_VOLUME: Final = re.compile(rb"^\S+ \S+ \S+ /volumes/([^/ ]+)/_data /var/lib/\S+ rw", re.MULTILINE)
-"""A line of mountinfo. The examples mount all their volumes below /var/lib."""
+"""Matches the mountinfo line of a writable volume. The examples mount all their volumes below /var/lib."""
 _ANONYMOUS_MEMORY: Final = re.compile(rb"RssAnon:\s*(\d+) kB")
 
 
 def volume_writers(hosts: Hosts) -> list[tuple[str, str]]:
     """Return a (volume, container) pair for each volume that a running container can write to.
 
-    All of those containers were running at the same moment: between the two passes.
+    A second pass checks that each container still runs, so all returned containers were running at the same moment.
     """
     found = [
         (volume.decode(), f"{cgroup.name}@{node.name}", pid)
@@ -53,7 +53,7 @@ def resources(hosts: Hosts) -> dict[Gauge, int]:
         used[Gauge("disk", node.name)] = _disk_bytes(node)
         for name, pid in node.pids().items():
             owner = f"{name} (pid {pid}) on {node.name}"
-            with contextlib.suppress(FileNotFoundError):  # it has been replaced
+            with contextlib.suppress(FileNotFoundError):  # the process has exited
                 if memory := _ANONYMOUS_MEMORY.search(proc.read(pid, "status")):
                     used[Gauge("memory", owner)] = int(memory[1]) << 10
                     used[Gauge("descriptors", owner)] = len(list(Path(f"/proc/{pid}/fd").iterdir()))
@@ -74,7 +74,7 @@ def _disk_bytes(node: Node) -> int:
 
 
 def certificate_expiries(hosts: Hosts) -> dict[str, float]:
-    """Return when each host's own certificate expires, and the one that it serves for the ACME route; 0 for none."""
+    """Return the expiry time of each host's node certificate and of its ACME route's certificate; 0 if missing."""
     expiries_s = {}
     for node in hosts.nodes:
         own = identity.load(node.state_dir)
@@ -104,10 +104,10 @@ def kept_logs(hosts: Hosts) -> dict[str, float]:
     ended_s = {}
     for node in hosts.nodes:
         for directory in filter(Path.is_dir, node.state_dir.glob("logs/*")):
-            with contextlib.suppress(FileNotFoundError):  # it has just been deleted
+            with contextlib.suppress(FileNotFoundError):  # the log has just been deleted
                 try:
                     end_s = msgspec.json.decode((directory / RECORD).read_bytes(), type=KeptLog).ending.at
-                except (FileNotFoundError, msgspec.DecodeError):  # a fault has cost the record
+                except (FileNotFoundError, msgspec.DecodeError):  # an injected fault has destroyed the record
                     end_s = directory.stat().st_mtime
                 ended_s[f"{directory.name} on {node.name}"] = end_s
     return ended_s

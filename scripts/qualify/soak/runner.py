@@ -53,7 +53,7 @@ async def soak(
                     await run.run_rounds(actions, minutes)
                     watcher.cancel()
     except _StopError:
-        pass  # the result has the violation
+        pass  # the violation is already recorded in the result
     except _FAILURES as error:
         run.report(Check.RECOVERY, f"the soak cannot continue: {error}")
     return run.result()

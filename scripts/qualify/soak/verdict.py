@@ -44,7 +44,7 @@ MIN_SAMPLES: Final = 12
 MIN_RECURRENCE_S: Final = (
     max(ACME_LIFETIME_S, 2 * BACKUP_PERIOD_S, LOG_RETENTION_S + archive.CHECK_INTERVAL_S) + RECOVERY_S
 )
-"""A shorter soak ends before a certificate, a backup or a kept log can be overdue."""
+"""The shortest soak in which a certificate, a backup or a kept log can become overdue."""
 VOLUMES: Final = ("shop_db", "shop_redis", *(f"pg_{name}-{slot}" for name in ("etcd", "pg") for slot in (1, 2, 3)))
 _TRACEBACK: Final = re.compile(r"Traceback \(most recent call last\)")
 _GRPC_AT_EXIT: Final = re.compile(
@@ -57,7 +57,7 @@ _GRPC_AT_EXIT: Final = re.compile(
 class Symptom:
     """Something that is wrong now, and that must have ended `limit_s` after the last repair.
 
-    `remedy` is the command that belongs to that repair, if the swarm would otherwise take half an hour or more.
+    `remedy` is a command that the soak runs to end the symptom, if the swarm alone would take half an hour or more.
     """
 
     key: str
@@ -68,7 +68,7 @@ class Symptom:
 
 
 def issue_symptoms(issues: Iterable[ClusterIssue], *, after_fault: bool) -> Iterator[Symptom]:
-    """Yield a symptom for each issue. Only a fault is a reason for a service to have crashed repeatedly."""
+    """Yield a symptom for each issue. Repeated crashes get a remedy only after a fault, which excuses them."""
     for issue in issues:
         remedy: tuple[str, ...] = ()
         if issue.condition == Condition.REPEATED_CRASHES and after_fault:
@@ -133,7 +133,7 @@ class Gauge:
 def steady_growth(gauge: Gauge, samples: Sequence[int]) -> tuple[int, int, int] | None:
     """Return the lowest sample in each third of a series if it has not leveled off.
 
-    Minima ignore peaks, and a resource must rise twice, which ignores warming up and a single step:
+    Using minima ignores peaks. The minimum must rise twice, which ignores a warm-up or a single jump:
 
         50 90 52 51 | 70 71 99 70 | 72 70 71 75     50, 70, 70: it has leveled off
         50 55 61 66 | 70 76 81 85 | 91 96 99 99     50, 70, 91: it leaks
@@ -148,7 +148,7 @@ def steady_growth(gauge: Gauge, samples: Sequence[int]) -> tuple[int, int, int] 
 def missing_samples(
     samples: Mapping[Gauge, Sequence[int]], writes: int, duration_s: float, not_run: Collection[str]
 ) -> Iterator[str]:
-    """Yield the checks that a soak has given no chance to fail. `not_run` are the actions that it never drew."""
+    """Yield a message for each check that had too little data to fail. `not_run` lists the actions never drawn."""
     counts = {
         resource: max((len(series) for gauge, series in samples.items() if gauge.resource == resource), default=0)
         for resource in ALLOWED_GROWTH

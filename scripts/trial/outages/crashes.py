@@ -73,7 +73,7 @@ async def _crash(swarm: Swarm, program: Program) -> float:
     ended_s = time.time()
 
     def serves() -> float | None:
-        # A request that was sent earlier may have been served by the killed program.
+        # Count only requests sent after the program ended, since the killed program may have served earlier ones.
         later = (operation for operation in swarm.operations() if operation.start_s > ended_s)
         down_s = figures.seconds_until_serving(later, [program.task_id], killed_s)
         return None if down_s == NEVER else down_s

@@ -36,7 +36,7 @@ _MASS_FAILOVER_S: Final = 45.0
 
 @dataclass(frozen=True)
 class Outage:
-    """A row of the table."""
+    """An outage of the trial, with the swarm's layout: an entry of `OUTAGES`."""
 
     name: str
     run: Callable[[Swarm], AsyncIterator[Figure]]
@@ -85,7 +85,8 @@ async def managers_cut(swarm: Swarm, *, cut_s: float, is_full: bool) -> AsyncIte
             yield Figure("tasks started during the cut", len(started), 0 if is_full else None)
         await swarm.settle()
         replaced = figures.max_replaced(originals, swarm.programs(*swarm.services))
-        limit = 1 if cut_s <= _SHORT_CUT_S else None  # the first worker to return has room for a waiting replacement
+        # After a short cut, allow one replacement: the first worker to return has capacity for a pending task.
+        limit = 1 if cut_s <= _SHORT_CUT_S else None
         for figure in (Figure("replaced replicas of any service", replaced, limit), *swarm.undisturbed(start_s)):
             yield figure
 

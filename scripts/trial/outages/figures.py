@@ -54,7 +54,7 @@ class OutageResult:
 
 
 def undisturbed(operations: Iterable[Operation], clients: Collection[str], period: Period) -> list[Figure]:
-    """Return the figures of a period in which no request may fail. A client that hangs or has died misses them too."""
+    """Return the figures of a period in which no request may fail. A hung or dead client fails them too."""
     traffic = accounting.traffic(operations, clients, period)
     return [
         Figure(f"failed requests, of {traffic.sent}", traffic.failed, 0),

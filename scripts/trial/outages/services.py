@@ -59,7 +59,7 @@ DATABASE: Final = Service("db", options=("--mount=type=volume,src=db,dst=/srv",)
 API: Final = Service("api", "touch /tmp/busy; httpd -f -h /limited", replicas=5)
 SCHEDULER: Final = Service("scheduler", _WORK, options=("--at-most-one",))
 JOB: Final = Service("job", _WORK, options=("--mode=replicated-job", "--schedule=* * * * *", "--detach"))
-"""Its first run does not end, so the default concurrency, `forbid`, must skip all others."""
+"""A scheduled job whose first run never ends, so the default concurrency, `forbid`, must skip all later runs."""
 BALLAST: Final = Service("ballast", _WORK, options=("--constraint=node.role==manager",))
 
 

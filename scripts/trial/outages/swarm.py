@@ -72,8 +72,8 @@ class Swarm(Deployment):
             yield
 
     def undisturbed(self, since_s: float) -> list[Figure]:
-        """Return the figures of the requests from then until now, of which none may have failed."""
-        period = Period(since_s, time.time())  # before the records are read, which can take seconds
+        """Return the figures of the requests since `since_s`, none of which may have failed."""
+        period = Period(since_s, time.time())  # end the period now, since reading the records can take seconds
         return figures.undisturbed(self.operations(), self._clients, period)
 
     async def watch_programs(self) -> None:
@@ -85,7 +85,7 @@ class Swarm(Deployment):
     def sample(self) -> int:
         """Observe the programs now, and return the index of that sample."""
         found = [program for node in self.hosts.nodes for program in running_programs(node)]
-        # Those that are still running after the whole pass were running at the same moment.
+        # Keep only the programs that still run after the whole scan, so that all were running at the same moment.
         running = frozenset(program for program in found if is_running(program.pid))
         previous = self.samples[-1] if self.samples else frozenset()
         for program in sorted(running ^ previous):
@@ -100,7 +100,7 @@ class Swarm(Deployment):
         return sorted(program for program in self.samples[self.sample()] if program.service in names)
 
     def disturbed_tasks(self, first_sample: int) -> Figure:
-        """Return how many tasks have stopped, restarted or started since a sample. None may have."""
+        """Return how many tasks have stopped, restarted or started since a sample. The limit is 0."""
         count = figures.disturbed_tasks(self.samples[first_sample:], [service.name for service in self.services])
         return Figure("tasks that were stopped or started", count, 0)
 
@@ -108,7 +108,7 @@ class Swarm(Deployment):
         return next(node for node in self.hosts.nodes if node.name == program.host)
 
     async def settle(self) -> None:
-        """Wait until all nodes are ready, and then for whatever their return causes."""
+        """Wait until all nodes are ready, and then for any task changes that their return causes."""
 
         async def are_ready() -> bool:
             with contextlib.suppress(SwarmError):  # there is no leader yet
